@@ -10,7 +10,7 @@ import type { HandlerContext } from "@connectrpc/connect";
 import { Mutex } from "async-mutex";
 import { Counter, type Registry } from "prom-client";
 import type { Ballast } from "../../runtime/machine/ballast.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { DesiredState } from "../apps/desired_state.ts";
 import type { Calls } from "../calls/mod.ts";
@@ -186,7 +186,7 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
   );
   // Cancel all calls at shutdown. This is registered last and therefore runs first, so that streams end
   // before the ports close.
-  stack.defer(() => shutdown.abort(new RuntimeError("unavailable", "Cannot go on: the agent is stopping")));
+  stack.defer(() => shutdown.abort(cannot("go on", "unavailable", "the agent is stopping")));
   const tags = await apiTags({ ...config.grpcBindAddr, port: grpc.address.port }, tls);
   const owned = stack.move();
   return {

@@ -6,7 +6,7 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { DOCKER_SOCKET, entryFor } from "../../runtime/access/allowlist.ts";
 import { parseReference, type Reference } from "../../runtime/image/reference.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../runtime/lib/errors.ts";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { ownerOfResource } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
@@ -288,5 +288,5 @@ function parseImagePattern(text: string): string {
 
 function noWorkload(idOrName: string): RuntimeError {
   const reason = "this token has access to no workload with this id or name";
-  return new RuntimeError("not-found", `Cannot find workload "${idOrName}": ${reason}`);
+  return cannot(`find workload "${idOrName}"`, "not-found", reason);
 }

@@ -10,7 +10,7 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerEngine, CreateOptions } from "../../runtime/engine.ts";
 import { allDone } from "../../runtime/lib/async.ts";
-import { isUnreachable, RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, isUnreachable } from "../../runtime/lib/errors.ts";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { GUEST_SYNC_MS } from "../../runtime/vm/mod.ts";
 import { workloadOfVolume } from "../../runtime/volumes/generated_names.ts";
@@ -100,19 +100,15 @@ export class ClusterCalls {
     );
     if (sourceRequest?.replica !== undefined && !options.isController) {
       const { application } = sourceRequest.replica;
-      throw new RuntimeError(
-        "precondition",
-        `Cannot stop workload "${id}": it belongs to application "${application}"; ` +
-          `use "${commandLine`hypercore stop ${application}/${sourceRequest.replica.service}`}", or "${commandLine`hypercore remove ${application}`}", which deletes all its containers and logs`,
-      );
+      const reason = `it belongs to application "${application}"; ` +
+        `use "${commandLine`hypercore stop ${application}/${sourceRequest.replica.service}`}", or "${commandLine`hypercore remove ${application}`}", which deletes all its containers and logs`;
+      throw cannot(`stop workload "${id}"`, "precondition", reason);
     }
     if (isSelf) return await localCalls.stop(id, options);
     const { removeVolumes = false } = options;
     if (!isLive && removeVolumes) {
-      throw new RuntimeError(
-        "unavailable",
-        `Cannot remove the volumes of workload "${id}": their node "${nodeName}" is unreachable; stop it without them`,
-      );
+      const reason = `their node "${nodeName}" is unreachable; stop it without them`;
+      throw cannot(`remove the volumes of workload "${id}"`, "unavailable", reason);
     }
     if (!isLive) {
       driver.tombstone({ id, generation });
@@ -155,11 +151,8 @@ export class ClusterCalls {
     } catch (error) {
       if (!isUnreachable(error)) throw error;
       driver.tombstone({ id, generation });
-      throw new RuntimeError(
-        "unavailable",
-        `Cannot reach node "${nodeName}": workload "${id}" will be stopped as soon as the node is back`,
-        { cause: error },
-      );
+      const reason = `workload "${id}" will be stopped as soon as the node is back`;
+      throw cannot(`reach node "${nodeName}"`, "unavailable", reason, { cause: error });
     }
   }
 
@@ -167,10 +160,9 @@ export class ClusterCalls {
   #requireKeepsNamedVolumes(id: string, nodeId: string): void {
     const { name, header } = this.#options.view.node(nodeId);
     if (featureLevelOf(header?.tags ?? {}) >= KEEPS_NAMED_VOLUMES_LEVEL) return;
-    throw new RuntimeError(
-      "precondition",
-      `Cannot remove the volumes of workload "${id}": node "${name}" runs an earlier release, which would delete its named volumes too; stop it without them`,
-    );
+    const reason =
+      `node "${name}" runs an earlier release, which would delete its named volumes too; stop it without them`;
+    throw cannot(`remove the volumes of workload "${id}"`, "precondition", reason);
   }
 
   list(): NodesStateResponse {

@@ -1,7 +1,7 @@
 import { Buffer } from "node:buffer";
 import type { ProcessSession } from "../../runtime/engine.ts";
 import { AbortScope, untilAborted } from "../../runtime/lib/async.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 
 /**
  * Maximum combined size of a command's standard output and standard error, in bytes. A command that writes
@@ -37,10 +37,7 @@ export interface CommandResult {
 export function commandTimeoutMs(requestedMs: number): number {
   if (requestedMs <= MAX_COMMAND_MS) return requestedMs || DEFAULT_COMMAND_MS;
   const remedy = "start a longer command in the background";
-  throw new RuntimeError(
-    "invalid",
-    `Cannot accept timeout_ms "${requestedMs}": at most ${MAX_COMMAND_MS}; ${remedy}`,
-  );
+  throw cannot(`accept timeout_ms "${requestedMs}"`, "invalid", `at most ${MAX_COMMAND_MS}; ${remedy}`);
 }
 
 /**

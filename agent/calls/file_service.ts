@@ -11,7 +11,7 @@ import {
   type WriteFilesStart,
 } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 import { Slots } from "../../runtime/lib/locks.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
 import type { PeerNetwork } from "../cluster/peer/mod.ts";
@@ -100,7 +100,7 @@ async function begin(
   const rest = requests[Symbol.asyncIterator]();
   const first = await rest.next();
   if (first.done || first.value.request.case !== "start") {
-    throw new RuntimeError("invalid", "Cannot copy files: the first message must be a start message");
+    throw cannot("copy files", "invalid", "the first message must be a start message");
   }
   return { start: first.value.request.value, rest };
 }

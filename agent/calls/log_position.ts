@@ -5,7 +5,7 @@
  */
 
 import type { ContainerLog } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 
 /**
  * The part of a container's log that starts at the byte offset `after`. `removedMs` selects the log of a
@@ -56,8 +56,5 @@ export function restsAfter(
 function offsetOf(position: string): number {
   const [, offset] = /^(\d{1,15})(?:@\d{1,15})?$/.exec(position) ?? [];
   if (offset !== undefined) return Number(offset);
-  throw new RuntimeError(
-    "invalid",
-    `Cannot accept after "${position.slice(0, 64)}": it is not a position in a log`,
-  );
+  throw cannot(`accept after "${position.slice(0, 64)}"`, "invalid", "it is not a position in a log");
 }

@@ -7,7 +7,7 @@ import {
 } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { ContainerEngine, FoundLog } from "../../runtime/engine.ts";
 import { sleep } from "../../runtime/lib/async.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ClusterView, Location } from "../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { hasEnded } from "../cluster/core/instances.ts";
@@ -109,14 +109,10 @@ export class LogSearch {
         if (hasEnded(instance.workload)) return undefined;
       }
       if (performance.now() > endMs) {
-        throw new RuntimeError(
-          "unavailable",
-          isLost
-            ? `Cannot follow the log of workload "${id}": its node is unreachable, ` +
-              "and no other node runs the workload"
-            : `Cannot follow the log of workload "${id}": it has exited on its node, ` +
-              "and no other node runs the workload yet",
-        );
+        const reason = isLost
+          ? "its node is unreachable, and no other node runs the workload"
+          : "it has exited on its node, and no other node runs the workload yet";
+        throw cannot(`follow the log of workload "${id}"`, "unavailable", reason);
       }
       await sleep(NEXT_LOG_POLL_MS, signal).catch(() => {});
     }

@@ -1,7 +1,7 @@
 import { addAbortListener } from "node:events";
 import type { ForwardPortRequest } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { inLargeChunks } from "../../runtime/lib/chunks.ts";
-import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../runtime/lib/errors.ts";
 import { connectTcp } from "../../runtime/lib/tcp.ts";
 import type { Workload } from "../workloads/workload.ts";
 
@@ -20,9 +20,9 @@ export async function* forwardPort(
   { id, routable: { containerAddress: host } }: Workload,
   { port, requests, signal }: { port: number; requests: Requests; signal: AbortSignal },
 ): AsyncGenerator<{ data: Uint8Array }> {
-  const action = `Cannot reach port ${port} of workload "${id}"`;
-  if (port < 1 || port > 65_535) throw new RuntimeError("invalid", `${action}: a port is 1 to 65535`);
-  if (!host) throw new RuntimeError("precondition", `${action}: it is not running, or has no address`);
+  const action = `reach port ${port} of workload "${id}"`;
+  if (port < 1 || port > 65_535) throw cannot(action, "invalid", "a port is 1 to 65535");
+  if (!host) throw cannot(action, "precondition", "it is not running, or has no address");
   try {
     using connection = await connectTcp({ hostname: host, port, signal });
     connection.setNoDelay(true);
@@ -35,7 +35,7 @@ export async function* forwardPort(
     for await (const data of inLargeChunks(connection.readable)) yield { data };
   } catch (cause) {
     signal.throwIfAborted();
-    throw new RuntimeError("precondition", `${action}: ${reasonOf(cause)}`, { cause });
+    throw cannot(action, "precondition", reasonOf(cause), { cause });
   }
 }
 

@@ -2,7 +2,7 @@ import { create } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import { PutFileRequestSchema, SingleFileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import type { FileAccess, FilePart, FileUpload } from "../../runtime/contract/file_access.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 import type { Slots } from "../../runtime/lib/locks.ts";
 import type { PeerNetwork } from "../cluster/peer/mod.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
@@ -82,7 +82,7 @@ export class SingleFiles {
         const rest = requests[Symbol.asyncIterator]();
         const first = await rest.next();
         if (first.done || first.value.request.case !== "start") {
-          throw new RuntimeError("invalid", "Cannot write a file: the first message must be a start message");
+          throw cannot("write a file", "invalid", "the first message must be a start message");
         }
         const { id, path, size } = first.value.request.value;
         const by = clientOfCall(requestHeader);

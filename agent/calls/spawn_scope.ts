@@ -1,6 +1,6 @@
 import * as api from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseReference } from "../../runtime/image/reference.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 import { ownerOfImage } from "../storage/images/built_images.ts";
 import { keyAboutOthers } from "../trust/policy/revealing_keys.ts";
 import { all, denied, type FieldRules, type Rules, rules } from "../rpc/scope.ts";
@@ -167,9 +167,7 @@ function limitPrivileged(request: api.VmSpawnRequest): void {
 function requireContained(fields: Partial<Privileges>): void {
   const option = weakerContainment(fields);
   if (option === undefined) return;
-  throw new RuntimeError(
-    "denied",
-    `Cannot use ${option}: with this token workloads cannot weaken their isolation; ` +
-      `use ${fields.privileged ? "a microVM (--runtime vm), or " : ""}a token without a scope`,
-  );
+  const reason = "with this token workloads cannot weaken their isolation; " +
+    `use ${fields.privileged ? "a microVM (--runtime vm), or " : ""}a token without a scope`;
+  throw cannot(`use ${option}`, "denied", reason);
 }

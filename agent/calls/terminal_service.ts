@@ -6,7 +6,7 @@ import {
   ExecRequestSchema,
   type WorkloadService,
 } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../runtime/lib/errors.ts";
 import { withFirst } from "../rpc/first_message.ts";
 import { clientName } from "../rpc/principal.ts";
 
@@ -40,10 +40,7 @@ export function terminalService(
       const { owner, input } = terminals.get(terminal) ?? {};
       if (input === undefined || owner !== clientName(context)) throw ended();
       if (input.locked) {
-        throw new RuntimeError(
-          "precondition",
-          "Cannot write to the terminal: earlier input is not read yet; wait for it",
-        );
+        throw cannot("write to the terminal", "precondition", "earlier input is not read yet; wait for it");
       }
       const writer = input.getWriter();
       await writer.write(message).catch(() => Promise.reject(ended()));
@@ -54,5 +51,5 @@ export function terminalService(
 }
 
 function ended(): RuntimeError {
-  return new RuntimeError("not-found", "Cannot write to the terminal: it has ended; open another one");
+  return cannot("write to the terminal", "not-found", "it has ended; open another one");
 }

@@ -15,7 +15,7 @@ import {
 import type { ContainerEngine, ExecOptions } from "../../runtime/engine.ts";
 import { afterPause } from "../../runtime/io/after_pause.ts";
 import { MAX_EVENT_READERS } from "../../runtime/lib/channel.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 import { Slots } from "../../runtime/lib/locks.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
@@ -267,17 +267,15 @@ export class WorkloadApi {
 
 /** Returns the workload's id. Throws `precondition` if the workload is stopped, or has ended permanently. */
 function active(verb: string, { id, record: { outcome }, phase, reason }: Workload): string {
-  if (phase === "stopped") {
-    throw new RuntimeError("precondition", `Cannot ${verb} workload "${id}": it is stopped`);
-  }
+  if (phase === "stopped") throw cannot(`${verb} workload "${id}"`, "precondition", "it is stopped");
   if (outcome === undefined) return id;
-  throw new RuntimeError("precondition", `Cannot ${verb} workload "${id}": it has ${outcome}, ${reason}`);
+  throw cannot(`${verb} workload "${id}"`, "precondition", `it has ${outcome}, ${reason}`);
 }
 
 /** Validates and returns the command of an exec request. Throws `invalid` if it is malformed. */
 function commandOf(request: ExecStart | ExecSyncRequest): ExecOptions {
   const args = parseArgs(request.args);
-  if (args.length === 0) throw new RuntimeError("invalid", 'Cannot accept args "": a command is needed');
+  if (args.length === 0) throw cannot('accept args ""', "invalid", "a command is needed");
   return {
     args,
     env: parseEnv(request.env),
@@ -288,10 +286,7 @@ function commandOf(request: ExecStart | ExecSyncRequest): ExecOptions {
 
 function textField(field: string, text: string): string | undefined {
   if (text.length > MAX_EXEC_FIELD || text.includes("\0")) {
-    throw new RuntimeError(
-      "invalid",
-      `Cannot accept ${field}: it is too long, or it contains a NUL character`,
-    );
+    throw cannot(`accept ${field}`, "invalid", "it is too long, or it contains a NUL character");
   }
   return text === "" ? undefined : text;
 }
@@ -325,11 +320,9 @@ export function clusterWorkloads(
   };
   const rejectSchedule = (verb: string, idOrName: string) => {
     if (scheduleStates.find(idOrName) === undefined) return;
-    throw new RuntimeError(
-      "precondition",
-      `Cannot ${verb} "${idOrName}": it is a schedule, whose runs start only when they are due; ` +
-        '"hypercore run" starts a job now, and "hypercore stop" ends a run by its name',
-    );
+    const reason = "it is a schedule, whose runs start only when they are due; " +
+      '"hypercore run" starts a job now, and "hypercore stop" ends a run by its name';
+    throw cannot(`${verb} "${idOrName}"`, "precondition", reason);
   };
   return {
     async *spawn(request, context) {

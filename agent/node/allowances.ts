@@ -17,7 +17,7 @@ import {
   subjectOf,
 } from "../../runtime/access/allowlist.ts";
 import { DeployedPaths } from "../../runtime/access/deployed_paths.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 import { isWithin } from "../../runtime/lib/paths.ts";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { allowedDirectory, follow } from "../../runtime/volumes/node_paths.ts";
@@ -38,11 +38,10 @@ export async function allow(dataDir: string, entries: readonly string[]): Promis
   for (const directory of allowlist.list().stored.flatMap((entry) => projectOf(entry) ?? [])) {
     const open = added.find((entry) => opensDirectory(entry, directory));
     if (open === undefined) continue;
-    throw new RuntimeError(
-      "precondition",
-      `Cannot allow "${open}": all workloads could access the project ${directory}; allow app:NAME:${open}, or, if that directory is no longer a project, ` +
-        `first run "${commandLine`hypercore node disallow project:${directory}`}"`,
-    );
+    const reason =
+      `all workloads could access the project ${directory}; allow app:NAME:${open}, or, if that directory is no longer a project, ` +
+      `first run "${commandLine`hypercore node disallow project:${directory}`}"`;
+    throw cannot(`allow "${open}"`, "precondition", reason);
   }
   for (const { application, what } of added.map(splitEntry)) {
     // From now on the path counts as allowed by hand, so that no deploy withdraws it.
@@ -72,7 +71,7 @@ export async function findStored(dataDir: string, entries: readonly string[]): P
     const reason = isIn(flags, other)
       ? "it is a setting of the agent (--allow-mount, --allow-device); remove that, and restart the agent"
       : 'it is not in the list that "hypercore node allow" prints';
-    throw new RuntimeError("not-found", `Cannot disallow "${other}": ${reason}`);
+    throw cannot(`disallow "${other}"`, "not-found", reason);
   }
   return stored.filter((each) => removed.some((entry) => withdraws(entry, each)));
 }

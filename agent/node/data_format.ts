@@ -1,5 +1,5 @@
 import { Mutex } from "async-mutex";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 import { readIfExists, writeAtomically } from "../../runtime/lib/files.ts";
 import { type FormatRange, formatRefusal, OLDEST_FORMATS } from "../../runtime/lib/formats.ts";
 
@@ -25,7 +25,7 @@ export async function readDataFormat(dataDir: string): Promise<string | undefine
 export async function checkDataFormat(dataDir: string, readable?: FormatRange): Promise<void> {
   const refusal = formatRefusal("data", await readDataFormat(dataDir), readable);
   if (refusal === undefined) return;
-  throw new RuntimeError("precondition", `Cannot use the data directory "${dataDir}": ${refusal}`);
+  throw cannot(`use the data directory "${dataDir}"`, "precondition", refusal);
 }
 
 /**

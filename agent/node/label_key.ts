@@ -9,7 +9,7 @@
  */
 import { randomBytes } from "node:crypto";
 import { Mutex } from "async-mutex";
-import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../runtime/lib/errors.ts";
 import { readIfExists, writeAtomically } from "../../runtime/lib/files.ts";
 import { SEALED_LABELS_DATA_FORMAT } from "../../runtime/lib/formats.ts";
 import type { Log } from "../../runtime/lib/log.ts";
@@ -49,10 +49,8 @@ export class LabelKey implements LabelCipher {
     const opened = new LabelKey(options);
     const text = (await readIfExists(opened.#path))?.trim();
     if (text !== undefined && (text.length !== 2 * KEY_BYTES || /[^0-9a-f]/.test(text))) {
-      throw new RuntimeError(
-        "failed",
-        `Cannot read the key in "${opened.#path}": the file is damaged; restore it from a copy of the data directory`,
-      );
+      const reason = "the file is damaged; restore it from a copy of the data directory";
+      throw cannot(`read the key in "${opened.#path}"`, "failed", reason);
     }
     opened.#key = text === undefined ? undefined : Uint8Array.fromHex(text);
     opened.#isConverted = Number(await readDataFormat(options.dataDir) ?? 0) >= SEALED_LABELS_DATA_FORMAT;
@@ -98,12 +96,8 @@ export class LabelKey implements LabelCipher {
       const content = decryptBytes(Uint8Array.fromBase64(text), { key: this.#key, context: CONTEXT });
       return JSON.parse(new TextDecoder().decode(content));
     } catch (cause) {
-      throw new RuntimeError(
-        "failed",
-        `Cannot decrypt the labels of a workload with "${this.#path}": ${reasonOf(cause)}; ` +
-          "restore that file, and restart the agent",
-        { cause },
-      );
+      const reason = `${reasonOf(cause)}; restore that file, and restart the agent`;
+      throw cannot(`decrypt the labels of a workload with "${this.#path}"`, "failed", reason, { cause });
     }
   }
 }

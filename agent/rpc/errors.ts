@@ -2,6 +2,7 @@ import { Code, ConnectError, type Interceptor } from "@connectrpc/connect";
 import { ExecStartFailureSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { ExecStartError } from "../../runtime/io/exec_error.ts";
 import {
+  cannot,
   diskFull,
   isDiskFull,
   reasonOf,
@@ -97,11 +98,9 @@ export function translateErrors(log: Log): Interceptor {
 function withoutOffsiteTarget(error: unknown, log: Log): unknown {
   if (tagOf(error) !== "offsite-target") return error;
   log.warn("cannot use the offsite target for a token with a scope", { reason: reasonOf(error) });
-  return new RuntimeError(
-    "unavailable",
-    "Cannot use the offsite backups: their storage has reported an error, which is in the agent's log; " +
-      "repeat the command, or ask the cluster's administrator",
-  );
+  const reason = "their storage has reported an error, which is in the agent's log; " +
+    "repeat the command, or ask the cluster's administrator";
+  return cannot("use the offsite backups", "unavailable", reason);
 }
 
 /**

@@ -7,7 +7,7 @@ import {
   type MessageShape,
 } from "@bufbuild/protobuf";
 import type { NodesStateResponse, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../runtime/lib/errors.ts";
 
 /**
  * Restricts a client to the workloads in its token's scope. The scope "web" includes only that name, and
@@ -166,7 +166,7 @@ export function exampleName({ name }: Pick<Scope, "name">): string {
 
 /** Returns the error for a request that exceeds a scope: `Cannot ACTION "OBJECT": with this token RULE`. */
 export function denied(action: string, object: string, rule: string): RuntimeError {
-  return new RuntimeError("denied", `Cannot ${action} "${object.slice(0, 128)}": with this token ${rule}`);
+  return cannot(`${action} "${object.slice(0, 128)}"`, "denied", `with this token ${rule}`);
 }
 
 /** Yields a message and all messages in it, at any depth. */

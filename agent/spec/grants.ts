@@ -8,7 +8,7 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { allowCommand, DOCKER_SOCKET, entryFor, shareEntry } from "../../runtime/access/allowlist.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 
 export { DOCKER_SOCKET };
 
@@ -59,5 +59,5 @@ export function requireClusterGrants(
     ? 'only the services of an application can use it; deploy a Compose file with "hypercore up"'
     : `root has not granted it to "${application}"; run "hypercore up" as root on a node, or run this on any node: ` +
       allowCommand(...missing.map((grant) => entryFor(application, grant)));
-  throw new RuntimeError("precondition", `Cannot use "${missing.join(" ")}": ${reason}`);
+  throw cannot(`use "${missing.join(" ")}"`, "precondition", reason);
 }

@@ -1,4 +1,4 @@
-import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { excerpt } from "../../runtime/lib/text.ts";
 
 /** Bounds of a number in a request. */
@@ -32,7 +32,7 @@ export function ifSet(value: number | bigint, range: Range): number | undefined 
 /** Creates the error for an invalid field of a request. Its message contains the field, any value and the reason. */
 export function invalid(field: string, given: string | undefined, reason: string): RuntimeError {
   const value = given && excerpt(given, 100);
-  return new RuntimeError("invalid", { action: `accept ${subjectOf(field, value)}`, reason, field, value });
+  return cannot(`accept ${subjectOf(field, value)}`, "invalid", reason, { field, value });
 }
 
 /** Returns `<field> "<value>": <reason>` for an error of {@linkcode invalid}, and the message of any other error. */

@@ -1,7 +1,7 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { NetworkRules } from "../../runtime/contract/network_rules.ts";
 import type { SignatureRule } from "../../runtime/image/mod.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../runtime/lib/errors.ts";
 import { isOfManagedDirectory } from "../../runtime/volumes/generated_names.ts";
 import { cdiChanges, isCdiName } from "../../runtime/oci/cdi.ts";
 import { deviceMounts } from "../../runtime/oci/devices.ts";
@@ -370,9 +370,7 @@ export class NodeDevices {
     );
     if (refused.length > 0) {
       const reason = notAllowed(...refused.map((source) => entryFor(application, deviceEntry(source))));
-      throw new RuntimeError("precondition", `Cannot use device "${refused[0]}": ${reason}`, {
-        tag: "host-access",
-      });
+      throw cannot(`use device "${refused[0]}"`, "precondition", reason, { tag: "host-access" });
     }
     await cdiChanges(devices.map(({ source }) => source).filter(isCdiName), this.#cdiDirs);
     await deviceMounts(devices.filter(({ source }) => !isCdiName(source)), {
@@ -431,7 +429,7 @@ export function usageOf(allocations: Iterable<Allocation>): Usage {
 }
 
 function refuse(code: "exhausted" | "already-exists", reason: string): RuntimeError {
-  return new RuntimeError(code, { action: "admit the workload", reason });
+  return cannot("admit the workload", code, reason);
 }
 
 function mebibytes(bytes: number): number {

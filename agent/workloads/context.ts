@@ -5,7 +5,7 @@ import type { Ballast } from "../../runtime/machine/ballast.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import { AbortScope, untilAborted } from "../../runtime/lib/async.ts";
 import { EventFanout } from "../../runtime/lib/channel.ts";
-import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { SleepGates } from "../../runtime/network/sleep/mod.ts";
@@ -397,5 +397,5 @@ export class WorkloadContext {
 /** Returns a part of a subsystem that opens later. Throws `unavailable` while that part is absent. */
 export function onceJoined<T>(client: T | undefined): T {
   if (client !== undefined) return client;
-  throw new RuntimeError("unavailable", "Cannot reach other nodes: this node is joining the cluster");
+  throw cannot("reach other nodes", "unavailable", "this node is joining the cluster");
 }

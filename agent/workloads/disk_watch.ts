@@ -10,7 +10,7 @@ import {
   sumOf,
 } from "../../runtime/kernel/disk_level.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
 import { untilTickMs } from "../../runtime/lib/ticks.ts";
 import type { Supervisor } from "./supervisor.ts";
@@ -129,7 +129,7 @@ export class DiskWatch implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#closing.abort(new RuntimeError("canceled", "Cannot measure files: the agent is stopping"));
+    this.#closing.abort(cannot("measure files", "canceled", "the agent is stopping"));
     this.#cancelTimer();
     await this.#polling;
     await Promise.all(this.#pending);

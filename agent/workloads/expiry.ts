@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 import { EXPIRED, msUntilExpiry, parseTtlSeconds } from "../spec/ttl.ts";
 import type { WorkloadContext } from "./context.ts";
 import { expiryLabels } from "./labels.ts";
@@ -62,8 +62,7 @@ export class Expiry implements Disposable {
   async extend(workload: Workload, seconds = workload.record.request.ttlSeconds): Promise<number> {
     const { nowMs } = this.#context.options;
     const { id, record: { request }, phase } = workload;
-    const refuse = (reason: string) =>
-      new RuntimeError("precondition", `Cannot extend workload "${id}": ${reason}`);
+    const refuse = (reason: string) => cannot(`extend workload "${id}"`, "precondition", reason);
     if (request.ttlSeconds === 0) throw refuse("it has no time to live, and runs until it is removed");
     const wantedMs = Math.round(nowMs()) + parseTtlSeconds(seconds) * 1000;
     if (msUntilExpiry(request, nowMs()) <= 0) throw refuse(EXPIRED);

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../runtime/lib/errors.ts";
 import { conditionRefusal, startsNothing } from "../cluster/core/liveness/conditions.ts";
 import { MAX_BOOT_MS } from "../spec/limits.ts";
 import { volumeNames } from "../spec/mounts.ts";
@@ -62,16 +62,13 @@ export async function restartWorkload(
   });
   while (workload.phase === "starting" || workload.phase === "backing-off") {
     if (workload.phase === "backing-off" && workload.reason !== RESTARTING) {
-      throw new RuntimeError("failed", `Cannot restart workload "${id}": ${workload.reason}`);
+      throw cannot(`restart workload "${id}"`, "failed", workload.reason);
     }
     await context.pause(POLL_MS);
     context.closing.signal.throwIfAborted();
   }
   if (workload.phase === "sleeping") {
-    throw new RuntimeError(
-      "exhausted",
-      `Cannot restart workload "${id}": its node has no free capacity for it`,
-    );
+    throw cannot(`restart workload "${id}"`, "exhausted", "its node has no free capacity for it");
   }
 }
 
@@ -244,7 +241,7 @@ function requireStoppable({ id, spec, record, hold, phase }: Workload): void {
   const isMoving = (hold ?? record.takenFrom ?? record.givenTo) !== undefined;
   if (phase === "stopping" || (!isMoving && spec.job === undefined)) return;
   const reason = isMoving ? "it is being moved" : "it is a job, which must finish first";
-  throw new RuntimeError("precondition", `Cannot interrupt workload "${listedName(spec) ?? id}": ${reason}`);
+  throw cannot(`interrupt workload "${listedName(spec) ?? id}"`, "precondition", reason);
 }
 
 function usersOf({ workloads }: WorkloadContext, names: readonly string[]): Workload[] {
@@ -254,5 +251,5 @@ function usersOf({ workloads }: WorkloadContext, names: readonly string[]): Work
 }
 
 function refusal(id: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot restart workload "${id}": ${reason}`);
+  return cannot(`restart workload "${id}"`, "precondition", reason);
 }

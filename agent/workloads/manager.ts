@@ -2,7 +2,7 @@ import { untilAborted } from "../../runtime/lib/async.ts";
 import type { BackupPolicy, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { PreviewRequest, PreviewResponse } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { ContainerEngine, CreateOptions } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../runtime/volumes/generated_names.ts";
 import type { VolumeFilter } from "../../runtime/volumes/mod.ts";
 import type { PortFailure } from "../proxy/mod.ts";
@@ -182,7 +182,7 @@ export class WorkloadManager implements AsyncDisposable {
   stop(idOrName: string, options: StopOptions = {}): Promise<void> {
     const { graceMs } = options;
     if (graceMs !== undefined && graceMs > MAX_GRACE_MS) {
-      throw new RuntimeError("invalid", `Cannot accept grace_ms "${graceMs}": at most ${MAX_GRACE_MS}`);
+      throw cannot(`accept grace_ms "${graceMs}"`, "invalid", `at most ${MAX_GRACE_MS}`);
     }
     return stopWorkload(this.#context, this.get(idOrName), options);
   }
@@ -369,7 +369,7 @@ export class WorkloadManager implements AsyncDisposable {
   async removeVolume(name: string): Promise<void> {
     const owner = this.#volumeOwner(name);
     if (owner !== undefined) {
-      throw new RuntimeError("precondition", `Cannot remove volume "${name}": workload ${owner} uses it`);
+      throw cannot(`remove volume "${name}"`, "precondition", `workload ${owner} uses it`);
     }
     await this.#context.options.ballast?.makeSpace("removal");
     await this.#context.options.volumes.remove(name);
@@ -490,7 +490,7 @@ export class WorkloadManager implements AsyncDisposable {
     const { workloads } = this.#context;
     const workload = workloads.get(key) ?? [...workloads.values()].find((each) => each.spec.name === key);
     if (workload !== undefined) return workload;
-    throw new RuntimeError("not-found", `Cannot find workload "${key}": no such id or name on this node`);
+    throw cannot(`find workload "${key}"`, "not-found", "no such id or name on this node");
   }
 
   /** Returns a workload by id; undefined if it does not exist. */
@@ -578,7 +578,7 @@ export class WorkloadManager implements AsyncDisposable {
   /** Aborts operations in progress. Containers keep running and are adopted by the next agent. */
   async [Symbol.asyncDispose](): Promise<void> {
     const { closing, workloads, queue, routes } = this.#context;
-    closing.abort(new RuntimeError("canceled", "Cannot go on: the agent is stopping"));
+    closing.abort(cannot("go on", "canceled", "the agent is stopping"));
     for (const workload of workloads.values()) workload.setTimer(undefined);
     this.#sleeper[Symbol.dispose]();
     this.#expiry[Symbol.dispose]();

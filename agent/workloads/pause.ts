@@ -1,5 +1,5 @@
 import { AbortScope, allDone } from "../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { WorkloadContext } from "./context.ts";
 import { MAX_PAUSE_MS } from "../spec/limits.ts";
 
@@ -46,17 +46,19 @@ export async function whilePaused(
     const timeout = new AbortController();
     using scope = new AbortScope([closing.signal, timeout.signal]);
     const { signal } = scope;
-    let reason = ": another workload that shares its volumes is busy";
+    let action = `pause workload "${id}"`;
+    let reason = "another workload that shares its volumes is busy";
     const cancel = setTimer(() => {
-      timeout.abort(new RuntimeError("timeout", `Cannot pause workload "${id}"${reason}`));
+      timeout.abort(cannot(action, "timeout", reason));
     }, MAX_PAUSE_MS);
     const pause = async () => {
       if (!ids.some((each) => workloads.has(each))) {
-        throw new RuntimeError("not-found", `Cannot pause workload "${id}": it has exited`);
+        throw cannot(`pause workload "${id}"`, "not-found", "it has exited");
       }
-      reason = ": other workloads that must be paused together with it are busy";
+      reason = "other workloads that must be paused together with it are busy";
       await onIdle?.(signal);
-      reason = ` any longer: the limit is ${MAX_PAUSE_MS / 1000} s`;
+      action += " any longer";
+      reason = `the limit is ${MAX_PAUSE_MS / 1000} s`;
       await pauseAll(context, [first, ...others], { work, signal });
     };
     // Wait until every one of the workloads has finished its pending operations before pausing any. Otherwise
@@ -94,7 +96,7 @@ async function pauseAll(
   for (const [id, result] of resumed) {
     if (!(await result).wasRunning) continue;
     const reason = "it was resumed because its node's agent did not respond; try again";
-    throw new RuntimeError("unavailable", `Cannot keep workload "${id}" paused: ${reason}`);
+    throw cannot(`keep workload "${id}" paused`, "unavailable", reason);
   }
 }
 

@@ -1,7 +1,7 @@
 import { posix } from "node:path";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 import { SHARED_MOUNTS } from "../../runtime/vm/specs.ts";
 import {
   databaseAt,
@@ -88,14 +88,14 @@ export async function rejectSecondServer(
   const borrowed = mounts.filter(({ source }) => job?.borrowedVolumes.includes(source));
   const [written] = await findDatabases(context, { mounts: borrowed });
   if (written !== undefined) {
-    throw new RuntimeError("invalid", `Cannot start the scheduled job: ${scheduledWriterReason(written)}`);
+    throw cannot("start the scheduled job", "invalid", scheduledWriterReason(written));
   }
   if (replica === undefined || replica.sharedTargets.length === 0) return {};
   const { service, slot, sharedTargets } = replica;
   const refusal = (database: { name: string; target: string }) => {
     const reason = sharedDatabaseReason(`several replicas of "${service}"`, database);
     // The code `invalid` keeps the cluster from blaming this node, and moving the volumes to another one.
-    return new RuntimeError("invalid", `Cannot start replica ${slot}: ${reason}`);
+    return cannot(`start replica ${slot}`, "invalid", reason);
   };
   const shared = mounts.filter(({ target }) => sharedTargets.includes(target));
   const [found] = await findDatabases(context, { mounts: shared });

@@ -2,7 +2,7 @@ import { isDeepStrictEqual } from "node:util";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { entryFor, notAllowed } from "../../runtime/access/allowlist.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 import { retry } from "../../runtime/lib/retry.ts";
 import { allowedDirectory, missingEntries } from "../../runtime/volumes/node_paths.ts";
 import { clusterGrants, requireClusterGrants } from "../spec/grants.ts";
@@ -70,21 +70,16 @@ export async function checkSharing(
       allowlist.paths(application),
     );
     const entries = [...refused, ...paths].map((entry) => entryFor(application, entry));
-    throw new RuntimeError(
-      "precondition",
-      `Cannot use "${refused.join(" ")}": ${notAllowed(...entries)}`,
-      { tag: "host-access" },
-    );
+    const reason = notAllowed(...entries);
+    throw cannot(`use "${refused.join(" ")}"`, "precondition", reason, { tag: "host-access" });
   }
   const owner = context.workloads.get(joinedWorkload(request) ?? "");
   if (request.networkMode !== "host" && owner === undefined) return;
   const rulesOf = async (each: VmSpawnRequest) => policies.networkRules((await policies.choose(each)).own);
   const rules = await rulesOf(request);
   if (rules === undefined || (owner && isDeepStrictEqual(rules, await rulesOf(owner.record.request)))) return;
-  throw new RuntimeError(
-    "precondition",
-    `Cannot use network mode "${request.networkMode}": the network rules of its policies need a network of its own`,
-  );
+  const reason = "the network rules of its policies need a network of its own";
+  throw cannot(`use network mode "${request.networkMode}"`, "precondition", reason);
 }
 
 /**

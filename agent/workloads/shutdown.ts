@@ -1,5 +1,5 @@
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { STATE_REASONS } from "../spec/state_reasons.ts";
 import { stopInOrder } from "./boot_order.ts";
@@ -19,7 +19,7 @@ export async function shutDown(context: WorkloadContext): Promise<void> {
   context.isShuttingDown = true;
   const all = [...workloads.values()];
   for (const { id, abort } of all) {
-    abort.abort(new RuntimeError("unavailable", `Cannot start workload "${id}": its node is shutting down`));
+    abort.abort(cannot(`start workload "${id}"`, "unavailable", "its node is shutting down"));
   }
   await stopInOrder(all, {
     // A shutdown cannot wait until the applications are known. Without them, all workloads stop at once.

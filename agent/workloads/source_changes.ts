@@ -1,5 +1,5 @@
 import { isDeepStrictEqual } from "node:util";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 import { asRunOn } from "../spec/home/home_paths.ts";
 import { parseStored } from "../spec/mod.ts";
 import { type SourceEdit, withSources } from "../spec/home/source_changes.ts";
@@ -26,10 +26,7 @@ export function changeSources(
     const request = withSources(record.request, changes);
     if (request === record.request || workload.phase === "stopping") return;
     if (!record.isComplete || (hold ?? record.takenFrom ?? record.givenTo) !== undefined) {
-      throw new RuntimeError(
-        "precondition",
-        `Cannot change the mounts of "${id}": it is being created or moved`,
-      );
+      throw cannot(`change the mounts of "${id}"`, "precondition", "it is being created or moved");
     }
     const { mounts } = parseStored(asRunOn(request, node.nodeName));
     const changed = mounts.filter(({ target }) => changes.some(({ mount }) => mount!.target === target));

@@ -10,7 +10,7 @@ import {
   HOST_GATEWAY,
 } from "../../runtime/engine.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, RuntimeError, wrapError } from "../../runtime/lib/errors.ts";
 import type { OpenedSecrets } from "../cluster/secrets/workload_secrets.ts";
 import { allocatedBytes, memoryLimit } from "../spec/resources.ts";
 import { parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
@@ -144,9 +144,7 @@ export async function checkAdmission(
 export async function checkNode(context: WorkloadContext, runtime?: WorkloadSpec["runtime"]): Promise<void> {
   const { runtimeCheck, ballast, engine } = context.options;
   const failure = runtimeCheck?.failure ?? conditionRefusal(context.knownConditions);
-  if (failure !== undefined) {
-    throw new RuntimeError("precondition", { action: "admit the workload", reason: failure });
-  }
+  if (failure !== undefined) throw cannot("admit the workload", "precondition", failure);
   checkRunning(context);
   await ballast?.requireSpace("spawn the workload");
   if (runtime !== undefined && isVm({ runtime })) await engine.checkRuntime(runtime);
@@ -170,7 +168,7 @@ async function admit(
   checkRunning(context);
   const id = options.id ?? freshId(context);
   if (context.workloads.has(id)) {
-    throw new RuntimeError("already-exists", `Cannot spawn workload "${id}": it is on this node already`);
+    throw cannot(`spawn workload "${id}"`, "already-exists", "it is on this node already");
   }
   // There must be no `await` from here until the workload is recorded, so that concurrent spawns cannot both
   // get the last free resources.
@@ -206,7 +204,7 @@ export async function checkMounts(
 function checkRunning({ closing, isShuttingDown }: WorkloadContext): void {
   if (!closing.signal.aborted && !isShuttingDown) return;
   const reason = isShuttingDown ? "the node is shutting down" : "the agent is stopping";
-  throw new RuntimeError("unavailable", { action: "spawn the workload", reason });
+  throw cannot("spawn the workload", "unavailable", reason);
 }
 
 async function start(
@@ -266,7 +264,7 @@ async function createAndRoute(
       return stopWorkload(context, workload, { graceMs: 0 });
     });
     if (!(error instanceof RuntimeError) || record.takenFrom !== undefined) throw error;
-    throw new RuntimeError(error.code, error.message, { cause: error, tag: "failed-after-start" });
+    throw wrapError(error, error.code, { tag: "failed-after-start" });
   }
 }
 
@@ -345,9 +343,7 @@ async function complete(
   const own = failures.find(({ hostPort, protocol = "tcp", isPartial }) =>
     !isPartial && ports.some((port) => overlap(port, { hostPort, protocol, count: 1 }))
   );
-  if (own !== undefined) {
-    throw new RuntimeError("precondition", `Cannot open host port "${own.hostPort}": ${own.reason}`);
-  }
+  if (own !== undefined) throw cannot(`open host port "${own.hostPort}"`, "precondition", own.reason);
 }
 
 /** Checks and reserves a workload's host ports, so that port conflicts are detected before the container is created. */
@@ -367,9 +363,7 @@ export async function reservePorts(
     }
   } catch (error) {
     await stack.disposeAsync();
-    throw new RuntimeError("precondition", reasonOf(error), {
-      cause: error,
-    });
+    throw wrapError(error, "precondition");
   }
   return stack;
 }

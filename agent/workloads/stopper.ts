@@ -1,5 +1,5 @@
 import { KEEP_DISK_LABEL, KEPT_DISK_MS } from "../../runtime/engine.ts";
-import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { planRestart } from "../spec/restart_policy.ts";
 import { STATE_REASONS } from "../spec/state_reasons.ts";
 import type { WorkloadContext } from "./context.ts";
@@ -52,7 +52,7 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
     workload.record = { ...workload.record, notice };
   }
   workload.enter("stopping");
-  workload.abort.abort(new RuntimeError("canceled", `Cannot start workload "${id}": it is being stopped`));
+  workload.abort.abort(cannot(`start workload "${id}"`, "canceled", "it is being stopped"));
   try {
     await context.queue.run(id, async () => {
       if (await ballast?.isFull()) {

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 import { workloadOfVolume } from "../../runtime/volumes/generated_names.ts";
 import type { WorkloadContext } from "./context.ts";
 import type { Workload } from "./workload.ts";
@@ -40,10 +40,7 @@ export function requireVolumesNotMoving({ workloads }: WorkloadContext, names: r
     const given = record.givenTo !== undefined && stopFailures === 0 ? record.groupVolumes : undefined;
     const name = (hold?.volumes ?? given)?.find((each) => names.includes(each));
     if (name === undefined) continue;
-    throw new RuntimeError("unavailable", {
-      action: `use volume "${name}"`,
-      reason: "it is being moved to another node",
-    });
+    throw cannot(`use volume "${name}"`, "unavailable", "it is being moved to another node");
   }
 }
 

@@ -10,7 +10,7 @@ import { OptionsSchema as RuncOptionsSchema } from "../../proto/gen/containerd/r
 import { OptionsSchema as FileOptionsSchema } from "../../proto/gen/containerd/runtimeoptions/v1/options_pb.ts";
 import { anyMessage } from "../containerd/any.ts";
 import type { RuntimeSelection } from "../contract/runtimes.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { type RunCommand, runCommand } from "../lib/command.ts";
 import { commandLine } from "../lib/wording/command_line.ts";
 import { cgroupMode } from "../oci/cgroup.ts";
@@ -144,9 +144,7 @@ export class RuntimeCatalog {
 
   async #answers(program: string, signal?: AbortSignal): Promise<void> {
     const { code } = await this.#run({ program, args: ["--version"], timeoutMs: PROGRAM_TIMEOUT_MS, signal });
-    if (code !== 0) {
-      throw new RuntimeError("precondition", `Cannot use "${program}": it fails when asked for its version`);
-    }
+    if (code !== 0) throw cannot(`use "${program}"`, "precondition", "it fails when asked for its version");
   }
 
   async #crun(selection: RuntimeSelection): Promise<ResolvedRuntime> {
@@ -265,5 +263,5 @@ export function searchPath(path = ""): string[] {
 }
 
 function lacking(runtime: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot use runtime "${runtime}": ${reason}`);
+  return cannot(`use runtime "${runtime}"`, "precondition", reason);
 }

@@ -1,5 +1,5 @@
 import { type RuntimeSelection, VM_PROVIDERS } from "../contract/runtimes.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 import { commandLine } from "../lib/wording/command_line.ts";
 import { VM_RUNTIME } from "../vm/selection.ts";
 
@@ -79,7 +79,7 @@ export function checkOptions(selection: RuntimeSelection, known: readonly string
 
 /** Creates the error for an invalid runtime selection. */
 function invalidRuntime(name: string, reason: string): RuntimeError {
-  return new RuntimeError("invalid", `Cannot use runtime "${name.slice(0, 64)}": ${reason}`);
+  return cannot(`use runtime "${name.slice(0, 64)}"`, "invalid", reason);
 }
 
 function shim(

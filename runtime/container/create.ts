@@ -9,7 +9,7 @@ import type { ContainerNetwork } from "../network/contract.ts";
 import type { MountedFiles } from "../volumes/ram_files.ts";
 import { execStartError, isCommandError } from "../io/exec_error.ts";
 import { allDone } from "../lib/async.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { userNamespaceNeed } from "../oci/capabilities.ts";
 import { snapshotLayers } from "../oci/rootfs.ts";
 import { filesInMemory, hasDockerSocket, type PreparedMounts } from "../volumes/container_mounts.ts";
@@ -167,7 +167,7 @@ export class Creation {
     // progress. A record in one of these phases was therefore left by an agent that was killed.
     if (phase === "creating" || phase === "removing") await removeContainer(this.#context, id, { signal });
     else if (present !== undefined) {
-      throw new RuntimeError("already-exists", `Cannot create container "${id}": it exists already`);
+      throw cannot(`create container "${id}"`, "already-exists", "it exists already");
     }
     this.#runtime = await resolving;
     if (this.#hasUserNamespace) checkUserNamespace(this.#context, id, this.#userNamespaceNeed);

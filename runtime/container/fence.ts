@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { moveToCgroup } from "../containerd/shim_cgroup.ts";
 import { readIfThere } from "../kernel/kernel_files.ts";
 import { signalProcess } from "../lib/command.ts";
-import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, isDiskFull, reasonOf } from "../lib/errors.ts";
 import { overwriteFile, writeAtomically } from "../lib/files.ts";
 import { heartbeatRecord, heartbeatSentMs, uptimeMs } from "../mirror/heartbeat.ts";
 import { MANAGED_DIRECTORY_PREFIX } from "../managed_directories/store.ts";
@@ -110,9 +110,10 @@ export class WatchdogFence implements Fence {
       await replace(this.#path, [...deadlines].flatMap(([id, each]) => linesOf(id, each)).join(""));
       if (!running?.isCurrent) await this.#start(running?.pid);
     } catch (cause) {
-      throw new RuntimeError(
+      throw cannot(
+        "update the watchdog that stops workloads when their volume lease expires",
         "failed",
-        `Cannot update the watchdog that stops workloads when their volume lease expires: ${reasonOf(cause)}`,
+        reasonOf(cause),
         { cause },
       );
     }

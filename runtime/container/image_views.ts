@@ -3,7 +3,7 @@ import { prepareWithRetry } from "../containerd/retries.ts";
 import type { UnpackedImage } from "../image/mod.ts";
 import { openRoot } from "../trees/foreign_trees.ts";
 import { layerDirectory } from "../image/unpack.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { IMAGE_ENTRY } from "../volumes/names.ts";
 import type { EngineContext } from "./context.ts";
 
@@ -32,8 +32,7 @@ export async function viewImages(
     const { mounts } = await prepareWithRetry(() =>
       client.snapshots.view({ snapshotter, key, parent: chainId }, inLease(leaseId))
     );
-    const refusal = (reason: string) =>
-      new RuntimeError("precondition", `Cannot mount image "${name}": ${reason}`);
+    const refusal = (reason: string) => cannot(`mount image "${name}"`, "precondition", reason);
     const dir = await layerDirectory(mounts);
     if (dir === undefined) {
       throw refusal(`the snapshotter "${snapshotter}" does not store layers as directories`);

@@ -6,7 +6,7 @@ import { ProcessSchema, Status } from "../../proto/gen/containerd/v1/types/task_
 import { CRUN_RUNTIME, DEFAULT_RUNTIME } from "../catalog/mod.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import type { ContainerMetrics, MetricsOptions } from "../engine.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { VM_RUNTIME } from "../vm/selection.ts";
 import { CgroupMetrics, type CgroupUsage } from "./cgroup_metrics.ts";
 import { type EngineContext, findTask } from "./context.ts";
@@ -53,7 +53,7 @@ export class TaskMetrics {
     });
     const metrics = fresh ?? this.#last.get(id);
     if (metrics !== undefined) return metrics;
-    throw new RuntimeError("not-found", `Cannot measure container "${id}": it is not running`);
+    throw cannot(`measure container "${id}"`, "not-found", "it is not running");
   }
 
   /**

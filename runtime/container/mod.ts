@@ -35,7 +35,7 @@ import { LOG_OWNER_LABEL } from "../contract/logs.ts";
 import { OpenFileCache } from "../kernel/open_file_cache.ts";
 import { ContainerFiles } from "./files/mod.ts";
 import { AbortScope } from "../lib/async.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import { TRIAL_ID } from "../network/contract.ts";
 import { inUserNamespace } from "../userns/oci_spec.ts";
@@ -227,7 +227,7 @@ export class ContainerdEngine implements ContainerEngine {
       work: async (signal) => {
         const { status } = await this.get(id);
         if (status !== "running") {
-          throw new RuntimeError("precondition", `Cannot pause container "${id}": it is not running`);
+          throw cannot(`pause container "${id}"`, "precondition", "it is not running");
         }
         this.#pauseCleanup.add(id);
         const { client, io } = this.#context;
@@ -434,7 +434,7 @@ export class ContainerdEngine implements ContainerEngine {
       findTask(this.#context, id, options.signal),
     ]);
     if (task === undefined || !isAlive(task) || (record.vm && this.#context.vms.isSuspended(id))) {
-      throw new RuntimeError("precondition", `Cannot exec in container "${id}": it is not running`);
+      throw cannot(`exec in container "${id}"`, "precondition", "it is not running");
     }
     const relay = record.vm ? this.#context.vms.execRelay(id) : undefined;
     return await this.#context.io.exec(id, options, { relay, container });
@@ -520,11 +520,9 @@ export class ContainerdEngine implements ContainerEngine {
       return await this.#mutex.run(id, () => options.work(signal), { signal });
     } catch (error) {
       if (error instanceof RuntimeError && !signal.aborted) throw error;
-      if (signal.aborted) {
-        throw new RuntimeError("canceled", `Cannot ${verb} container "${id}": canceled`, { cause: error });
-      }
+      if (signal.aborted) throw cannot(`${verb} container "${id}"`, "canceled", "canceled", { cause: error });
       const reason = reasonOf(error);
-      throw new RuntimeError("failed", `Cannot ${verb} container "${id}": ${reason}`, { cause: error });
+      throw cannot(`${verb} container "${id}"`, "failed", reason, { cause: error });
     } finally {
       if (this.#left.delete(id)) void this.#leftovers.add();
     }
@@ -535,7 +533,7 @@ export class ContainerdEngine implements ContainerEngine {
     const container = await findContainer(this.#context, id);
     const record = container && decodeRecord(container);
     if (container === undefined || record?.phase !== "ready") {
-      throw new RuntimeError("not-found", `Cannot ${verb} container "${id}": not found`);
+      throw cannot(`${verb} container "${id}"`, "not-found", "not found");
     }
     return { container, record };
   }
@@ -546,8 +544,6 @@ const ID = /^[A-Za-z0-9]+(?:[._-][A-Za-z0-9]+)*$/;
 
 function checkId(verb: string, id: string): void {
   if (id.length <= MAX_ID_LENGTH && ID.test(id)) return;
-  throw new RuntimeError(
-    "invalid",
-    `Cannot ${verb} container "${id.slice(0, MAX_ID_LENGTH)}": it is not a valid container id`,
-  );
+  const reason = "it is not a valid container id";
+  throw cannot(`${verb} container "${id.slice(0, MAX_ID_LENGTH)}"`, "invalid", reason);
 }

@@ -1,5 +1,5 @@
 import type { ContainerSpec } from "../engine.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import type { ContainerNetwork, NetworkAttachOptions } from "../network/contract.ts";
 import { type EngineContext, findContainer } from "./context.ts";
@@ -69,5 +69,5 @@ export async function inDifferentNetworkNamespaces(pids: readonly [number, numbe
 }
 
 function refusal(id: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot join the network of "${id}": ${reason}`);
+  return cannot(`join the network of "${id}"`, "precondition", reason);
 }

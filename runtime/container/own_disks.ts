@@ -12,7 +12,7 @@ import {
   type Reclaim,
 } from "../kernel/disk_level.ts";
 import { runCommand } from "../lib/command.ts";
-import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, isDiskFull, reasonOf, wrapError } from "../lib/errors.ts";
 import { allocateFile, directories, ignoreMissing, removeAll, syncDirectory } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { commandLine } from "../lib/wording/command_line.ts";
@@ -86,10 +86,8 @@ export class OwnDisks {
     const { snapshot, bytes } = options;
     const [top] = snapshotLayers(snapshot) ?? [];
     if (top === undefined) {
-      throw new RuntimeError(
-        "precondition",
-        "Cannot limit the disk: containerd's snapshotter does not store layers as directories",
-      );
+      const reason = "containerd's snapshotter does not store layers as directories";
+      throw cannot("limit the disk", "precondition", reason);
     }
     const isNew = !existsSync(`${top}/${DISK_IMAGE}`);
     if (isNew) {
@@ -203,11 +201,9 @@ export class OwnDisks {
     const { free, total } = await diskLevelOf(dir);
     const roomBytes = Math.max(0, free.bytes - this.#reserve * total.bytes);
     if (bytes > roomBytes) {
-      throw new RuntimeError(
-        "exhausted",
-        `Cannot create a disk of ${formatSize(bytes)}: the node has ${formatSize(roomBytes)} free besides ` +
-          "its reserve; lower --disk, or free space",
-      );
+      const reason = `the node has ${formatSize(roomBytes)} free besides ` +
+        "its reserve; lower --disk, or free space";
+      throw cannot(`create a disk of ${formatSize(bytes)}`, "exhausted", reason);
     }
     try {
       await Deno.writeFile(draft, new Uint8Array(), { mode: 0o600 });
@@ -259,13 +255,9 @@ async function mount(image: string, dir: string): Promise<void> {
   try {
     await run("mount", "-t", "ext4", "-o", MOUNT_OPTIONS, "--", image, dir);
   } catch (error) {
-    throw new RuntimeError(
-      "failed",
-      `${
-        reasonOf(error)
-      }; --disk needs loop devices and ext4, and \`${commandLine`e2fsck ${image}`}\` repairs a damaged disk`,
-      { cause: error },
-    );
+    const suffix =
+      `; --disk needs loop devices and ext4, and \`${commandLine`e2fsck ${image}`}\` repairs a damaged disk`;
+    throw wrapError(error, "failed", { suffix });
   }
 }
 
@@ -308,5 +300,5 @@ async function run(program: string, ...args: string[]): Promise<void> {
   const { code, stderr } = await runCommand({ program, args, timeoutMs: TIMEOUT_MS });
   if (code === 0) return;
   const reason = stderr.trim().split("\n")[0] || `${program} exited with code ${code}`;
-  throw new RuntimeError("failed", `Cannot use the disk of a container: ${reason}`);
+  throw cannot("use the disk of a container", "failed", reason);
 }

@@ -1,6 +1,6 @@
 import type { ContainerdClient } from "../containerd/client.ts";
 import { sleep } from "../lib/async.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf } from "../lib/errors.ts";
 import { retry } from "../lib/retry.ts";
 
 /**
@@ -26,7 +26,7 @@ export async function pauseTask(
   }).catch((cause) => {
     if (!isBusy(cause)) throw cause;
     const reason = "a process in it keeps waiting for a disk; try again when that is less busy";
-    throw new RuntimeError("unavailable", `Cannot pause container "${id}": ${reason}`, { cause });
+    throw cannot(`pause container "${id}"`, "unavailable", reason, { cause });
   });
 }
 

@@ -12,7 +12,7 @@ import type { NetworkRules } from "../contract/network_rules.ts";
 import type { VmInfo } from "../contract/runtimes.ts";
 import type { ContainerInfo, ContainerSpec, ContainerStatus } from "../engine.ts";
 import type { ImageHealthcheck } from "../image/mod.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { type EngineContext, findContainer } from "./context.ts";
 import { DEFAULT_STOP_SIGNAL } from "./signals.ts";
 
@@ -128,10 +128,8 @@ export function encodeLabels(
 ): { labels: Record<string, string>; extensions: Record<string, Any> } {
   const total = byteLength(JSON.stringify(labels));
   if (total > MAX_LABELS_BYTES) {
-    throw new RuntimeError(
-      "invalid",
-      `Cannot label container "${id}": ${total} bytes of labels exceed the limit of ${MAX_LABELS_BYTES}`,
-    );
+    const reason = `${total} bytes of labels exceed the limit of ${MAX_LABELS_BYTES}`;
+    throw cannot(`label container "${id}"`, "invalid", reason);
   }
   const short: Record<string, string> = {};
   const long: Record<string, string> = {};
@@ -254,9 +252,7 @@ export async function updateLabels(
 ): Promise<void> {
   const { labels, spec, signal } = options;
   const container = options.container ?? await findContainer(context, id, signal);
-  if (container === undefined) {
-    throw new RuntimeError("not-found", `Cannot label container "${id}": not found`);
-  }
+  if (container === undefined) throw cannot(`label container "${id}"`, "not-found", "not found");
   const encoded = encodeLabels(id, { ...decodeLabels(container), ...labels });
   await context.client.containers.update(
     {

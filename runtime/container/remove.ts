@@ -4,7 +4,7 @@ import { ignoreNotFound } from "../containerd/errors.ts";
 import { retryWhileUnavailable } from "../containerd/retries.ts";
 import { KEEP_DISK_LABEL, type RemoveOptions } from "../engine.ts";
 import { allDone } from "../lib/async.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
 import { keepDisk } from "./kept_disks.ts";
 import { killOrphanedProcesses } from "./orphaned_processes.ts";
@@ -119,7 +119,7 @@ export async function retireContainer(
   const { container, record, signal } = options;
   const task = await findTask(context, id, signal);
   if (task !== undefined && isAlive(task)) {
-    throw new RuntimeError("precondition", `Cannot retire container "${id}": it is running`);
+    throw cannot(`retire container "${id}"`, "precondition", "it is running");
   }
   await allDone([
     endTask(context, id, {

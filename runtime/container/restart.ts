@@ -6,7 +6,7 @@ import type { RestartOptions } from "../engine.ts";
 import type { ContainerNetwork } from "../network/contract.ts";
 import type { MountedFiles } from "../volumes/ram_files.ts";
 import { allDone } from "../lib/async.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { mergeEnv, type SpecMount } from "../oci/spec.ts";
 import { filesInMemory, hasDockerSocket, mountsOf } from "../volumes/container_mounts.ts";
 import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
@@ -59,7 +59,7 @@ export async function restartContainer(
   ]);
   const record = container && decodeRecord(container);
   if (container === undefined || record?.phase !== "ready") {
-    throw new RuntimeError("not-found", `Cannot restart container "${id}": not found`);
+    throw cannot(`restart container "${id}"`, "not-found", "not found");
   }
   return await new Restart(context, { container, record, task, options }).run();
 }
@@ -171,7 +171,7 @@ class Restart {
     const { hasUserNamespace, userNamespaceNeed, options: { runtime, hasPrivilegedGuest } } = this.#record;
     const task = this.#previous;
     if (task !== undefined && isAlive(task) && task.status !== Status.CREATED && !vms.isSuspended(id)) {
-      throw new RuntimeError("precondition", `Cannot restart container "${id}": it is running`);
+      throw cannot(`restart container "${id}"`, "precondition", "it is running");
     }
     if (hasUserNamespace) checkUserNamespace(this.#context, id, userNamespaceNeed ?? undefined);
     io.attached.exited(id, task?.status === Status.STOPPED ? task.exitStatus : io.exitCodes.get(id));

@@ -3,7 +3,7 @@ import { DEFAULT_CALL_TIMEOUT_MS, inLease } from "../containerd/client.ts";
 import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
 import { prepareWithRetry, retryWhileUnavailable } from "../containerd/retries.ts";
 import { layerDirectory, syncLayerName } from "../image/unpack.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { isDirectory } from "../lib/files.ts";
 import { type EngineContext, snapshotKey } from "./context.ts";
 import { SNAPSHOT_OWNER_LABEL } from "./record.ts";
@@ -125,10 +125,8 @@ export async function findSnapshot(
   }
   for (const path of mounts.flatMap(({ options }) => options.flatMap(writableDirectory))) {
     if (await isDirectory(path)) continue;
-    throw new RuntimeError(
-      "failed",
-      `Cannot use the writable layer of container "${id}": it is damaged, "${path}" is missing`,
-    );
+    const reason = `it is damaged, "${path}" is missing`;
+    throw cannot(`use the writable layer of container "${id}"`, "failed", reason);
   }
   return mounts;
 }

@@ -7,7 +7,7 @@ import { isNotFound } from "../containerd/errors.ts";
 import { retryWhileUnavailable } from "../containerd/retries.ts";
 import { sleep } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
-import { isUncertain, RuntimeError } from "../lib/errors.ts";
+import { cannot, isUncertain, RuntimeError } from "../lib/errors.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
 import { GUEST_SYNC_MS, type VirtualMachines } from "../vm/mod.ts";
 import { type EngineContext, findTask, isAlive } from "./context.ts";
@@ -189,9 +189,7 @@ async function removeBundle(path: string): Promise<void> {
     await runCommand({ program: "umount", args, timeoutMs: UMOUNT_TIMEOUT_MS });
   }
   const [mounted] = await mountsBelow(path);
-  if (mounted !== undefined) {
-    throw new RuntimeError("failed", `Cannot remove "${path}": "${mounted}" is still mounted`);
-  }
+  if (mounted !== undefined) throw cannot(`remove "${path}"`, "failed", `"${mounted}" is still mounted`);
   try {
     await Deno.remove(path, { recursive: true });
   } catch (error) {
@@ -264,7 +262,7 @@ async function stopProcess(
     waiting.abort();
     await exited.catch(() => {});
   }
-  throw new RuntimeError("failed", `Cannot stop container "${id}": process ${process.pid} survives SIGKILL`);
+  throw cannot(`stop container "${id}"`, "failed", `process ${process.pid} survives SIGKILL`);
 }
 
 async function waitForExit(context: TaskContext, id: string, signal: AbortSignal): Promise<void> {

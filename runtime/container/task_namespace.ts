@@ -5,7 +5,7 @@ import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import type { ResolvedRuntime } from "../catalog/mod.ts";
 import { anyMessage } from "../containerd/any.ts";
 import type { RamFile } from "../engine.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import type { ContainerNetwork } from "../network/contract.ts";
 import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
 import { checkUserIds, inUserNamespace } from "../userns/oci_spec.ts";
@@ -67,10 +67,8 @@ export function checkUserNamespace(
   need: string | undefined,
 ): void {
   if (need === undefined || userNamespaces.obstacle === undefined) return;
-  throw new RuntimeError(
-    "precondition",
-    `Cannot start container "${id}" with ${need}: it needs a user namespace, and ${userNamespaces.obstacle}`,
-  );
+  const reason = `it needs a user namespace, and ${userNamespaces.obstacle}`;
+  throw cannot(`start container "${id}" with ${need}`, "precondition", reason);
 }
 
 /**

@@ -1,6 +1,6 @@
 import type { DescMethod } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
-import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
+import { cannot, RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 
 /** Description of a failed call to containerd, for the error message. */
 export interface FailedCall {
@@ -26,25 +26,16 @@ export function runtimeErrorFromConnect(error: unknown, call: FailedCall): Runti
   if (error instanceof RuntimeError) return error;
   const failure = ConnectError.from(error);
   if (call.signal?.aborted) {
-    return new RuntimeError("canceled", { action: call.what, reason: "canceled" }, {
-      cause: call.signal.reason ?? error,
-    });
+    return cannot(call.what, "canceled", "canceled", { cause: call.signal.reason ?? error });
   }
   if (isConnectionLoss(failure)) {
-    return new RuntimeError(
-      "unavailable",
-      { action: call.what, reason: `containerd at ${call.socket} does not respond (${failure.rawMessage})` },
-      { cause: error },
-    );
+    const reason = `containerd at ${call.socket} does not respond (${failure.rawMessage})`;
+    return cannot(call.what, "unavailable", reason, { cause: error });
   }
   if (failure.code === Code.DeadlineExceeded) {
-    return new RuntimeError("timeout", { action: call.what, reason: "containerd did not respond in time" }, {
-      cause: error,
-    });
+    return cannot(call.what, "timeout", "containerd did not respond in time", { cause: error });
   }
-  return new RuntimeError(codeOf(failure), { action: call.what, reason: failure.rawMessage }, {
-    cause: error,
-  });
+  return cannot(call.what, codeOf(failure), failure.rawMessage, { cause: error });
 }
 
 /** Reports whether the error means that an object does not exist. */

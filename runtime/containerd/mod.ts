@@ -7,7 +7,7 @@
 import { sleep } from "../lib/async.ts";
 import { backoffMs } from "../lib/backoff.ts";
 import { signalProcess } from "../lib/command.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import { ContainerdClient } from "./client.ts";
 import { makeDirectory, writeAtomically } from "../lib/files.ts";
@@ -275,16 +275,10 @@ export class ContainerdSupervisor implements AsyncDisposable {
         signal: AbortSignal.any([signal, dead.signal]),
       });
     } catch (error) {
-      if (signal.aborted) {
-        throw new RuntimeError("canceled", "Cannot start containerd: canceled", { cause: signal.reason });
-      }
+      if (signal.aborted) throw cannot("start containerd", "canceled", "canceled", { cause: signal.reason });
       const reason = dead.signal.aborted ? "it ended" : "it does not respond";
-      throw new RuntimeError(
-        "failed",
-        `Cannot start containerd: ${reason}; ${this.#private.logFile} ends with: ${await this.#private
-          .logTail()}`,
-        { cause: error },
-      );
+      const why = `${reason}; ${this.#private.logFile} ends with: ${await this.#private.logTail()}`;
+      throw cannot("start containerd", "failed", why, { cause: error });
     } finally {
       isWaiting = false;
     }
@@ -307,7 +301,7 @@ export class ContainerdSupervisor implements AsyncDisposable {
     const { version } = await client.version.version({}, { signal });
     const { plugins } = await client.introspection.plugins({}, { signal });
     const refuse = (reason: string) =>
-      new RuntimeError("precondition", `Cannot use containerd ${version} at "${socket}": ${reason}`);
+      cannot(`use containerd ${version} at "${socket}"`, "precondition", reason);
     if (!isSupported(version)) throw refuse(`${MIN_VERSION.join(".")} or newer is needed`);
     const loaded = new Set(plugins.filter((p) => p.initErr === undefined).map((p) => `${p.type}/${p.id}`));
     if (!loaded.has("io.containerd.runtime.v2/task")) throw refuse("it has no runtime plug-in");

@@ -3,7 +3,7 @@ import { closeSync, openSync, readdirSync } from "node:fs";
 import process from "node:process";
 import { sleepUnref } from "../lib/async.ts";
 import { signalProcess } from "../lib/command.ts";
-import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, isDiskFull, reasonOf } from "../lib/errors.ts";
 import { makeDirectory, overwriteFile } from "../lib/files.ts";
 
 export interface PrivateContainerdOptions {
@@ -97,9 +97,7 @@ export class PrivateContainerd {
       await overwriteFile(this.#configFile, config);
       log = openSync(this.logFile, "a", 0o600);
     } catch (error) {
-      throw new RuntimeError("precondition", `Cannot start containerd in "${dir}": ${reasonOf(error)}`, {
-        cause: error,
-      });
+      throw cannot(`start containerd in "${dir}"`, "precondition", reasonOf(error), { cause: error });
     }
     try {
       const started = await this.#spawn(binary, log);
@@ -153,16 +151,12 @@ export class PrivateContainerd {
       const ended = new Promise<void>((done) => child.once("exit", () => done()));
       child.once("error", (error) => {
         const missing = (error as { code?: string }).code === "ENOENT";
-        reject(
-          new RuntimeError(
-            "precondition",
-            missing
-              ? `Cannot start containerd: there is no program "${binary}" on the PATH; install containerd ` +
-                `(Debian: apt-get install containerd runc) or name a running one with --containerd-socket`
-              : `Cannot start containerd "${binary}": ${error.message}`,
-            { cause: error },
-          ),
-        );
+        const reason = missing
+          ? `there is no program "${binary}" on the PATH; install containerd ` +
+            "(Debian: apt-get install containerd runc) or name a running one with --containerd-socket"
+          : error.message;
+        const action = missing ? "start containerd" : `start containerd "${binary}"`;
+        reject(cannot(action, "precondition", reason, { cause: error }));
       });
       child.once("spawn", () => {
         child.unref();
@@ -257,13 +251,11 @@ export interface ContainerdPaths {
 export function containerdConfig(paths: ContainerdPaths): string {
   const bytes = new TextEncoder().encode(`${paths.socket}.ttrpc`).length;
   if (bytes > MAX_SOCKET_PATH_BYTES) {
-    throw new RuntimeError(
-      "invalid",
-      `Cannot use containerd socket "${paths.socket}": its path may have ` +
-        `${MAX_SOCKET_PATH_BYTES - ".ttrpc".length} bytes and has ${
-          bytes - ".ttrpc".length
-        }; choose a shorter data dir`,
-    );
+    const reason = "its path may have " +
+      `${MAX_SOCKET_PATH_BYTES - ".ttrpc".length} bytes and has ${
+        bytes - ".ttrpc".length
+      }; choose a shorter data dir`;
+    throw cannot(`use containerd socket "${paths.socket}"`, "invalid", reason);
   }
   return `version = 2
 root = ${JSON.stringify(paths.root)}

@@ -1,7 +1,7 @@
 import { existsSync } from "node:fs";
 import { AbortScope, sleep } from "../lib/async.ts";
 import { backoffMs } from "../lib/backoff.ts";
-import { isUnreachable, RuntimeError } from "../lib/errors.ts";
+import { cannot, isUnreachable, RuntimeError } from "../lib/errors.ts";
 import { retry } from "../lib/retry.ts";
 import type { ContainerdClient } from "./client.ts";
 
@@ -69,10 +69,8 @@ export async function waitUntilReady(
     const version = await probe(client, options.signal);
     if (version !== undefined) return version;
     if (deadline.signal.aborted) {
-      throw new RuntimeError(
-        "timeout",
-        `Cannot reach containerd at "${client.socket}": no response within ${options.timeoutMs} ms`,
-      );
+      const reason = `no response within ${options.timeoutMs} ms`;
+      throw cannot(`reach containerd at "${client.socket}"`, "timeout", reason);
     }
     await sleep(PROBE_INTERVAL_MS, options.signal);
   }

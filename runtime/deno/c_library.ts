@@ -4,7 +4,7 @@
  * @module
  */
 
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf } from "../lib/errors.ts";
 
 /** File names of glibc and musl. */
 const C_LIBRARIES = ["libc.so.6", "libc.so"];
@@ -152,9 +152,7 @@ export function openCLibrary<const S extends Deno.ForeignLibraryInterface>(
       failure ??= error;
     }
   }
-  throw new RuntimeError("precondition", `Cannot open the C library: ${reasonOf(failure)}`, {
-    cause: failure,
-  });
+  throw cannot("open the C library", "precondition", reasonOf(failure), { cause: failure });
 }
 
 /**
@@ -175,8 +173,6 @@ export function transientCString(text: string): Uint8Array<ArrayBuffer> {
 }
 
 function terminated(text: string): string {
-  if (text.includes("\0")) {
-    throw new RuntimeError("invalid", `Cannot use path "${text}": it has a NUL character`);
-  }
+  if (text.includes("\0")) throw cannot(`use path "${text}"`, "invalid", "it has a NUL character");
   return `${text}\0`;
 }

@@ -4,7 +4,7 @@ import { createGunzip, createZstdDecompress } from "node:zlib";
 // @ts-types="@types/tar-stream"
 import { extract } from "tar-stream";
 import { CHUNK_BYTES } from "../lib/chunks.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { mapError } from "../lib/streams.ts";
 
 /** An entry of an image archive. */
@@ -41,10 +41,7 @@ export async function* readArchive(
     for await (const entry of tar) {
       const { name, type, size = 0, linkname } = entry.header;
       if (++entries > MAX_ARCHIVE_ENTRIES) {
-        throw new RuntimeError(
-          "invalid",
-          `Cannot load the image archive: it has more than ${MAX_ARCHIVE_ENTRIES} entries`,
-        );
+        throw cannot("load the image archive", "invalid", `it has more than ${MAX_ARCHIVE_ENTRIES} entries`);
       }
       const path = normalise(name, "");
       if (type === "file" || type === "contiguous-file") {
@@ -70,19 +67,13 @@ export async function* readArchive(
     bytes.destroy();
     await flow;
   }
-  if (entries === 0) {
-    throw new RuntimeError("invalid", "Cannot load the image archive: it is empty or not a tar");
-  }
+  if (entries === 0) throw cannot("load the image archive", "invalid", "it is empty or not a tar");
 }
 
 function archiveError(error: unknown, signal: AbortSignal | undefined): RuntimeError {
-  if (signal?.aborted) {
-    return new RuntimeError("canceled", "Cannot load the image archive: canceled", { cause: error });
-  }
+  if (signal?.aborted) return cannot("load the image archive", "canceled", "canceled", { cause: error });
   if (error instanceof RuntimeError) return error;
-  return new RuntimeError("invalid", `Cannot load the image archive: ${(error as Error).message}`, {
-    cause: error,
-  });
+  return cannot("load the image archive", "invalid", (error as Error).message, { cause: error });
 }
 
 /** Resolves a path against the directory `base`, and removes ".", ".." and double slashes. */
@@ -92,10 +83,8 @@ function normalise(path: string, base: string): string {
     if (part === "" || part === ".") continue;
     if (part !== "..") parts.push(part);
     else if (parts.pop() === undefined) {
-      throw new RuntimeError(
-        "invalid",
-        `Cannot load the image archive: the path ${JSON.stringify(path)} points outside the archive`,
-      );
+      const reason = `the path ${JSON.stringify(path)} points outside the archive`;
+      throw cannot("load the image archive", "invalid", reason);
     }
   }
   return parts.join("/");

@@ -1,7 +1,7 @@
 import { Buffer } from "node:buffer";
 import { userInfo } from "node:os";
 import { AbortScope } from "../lib/async.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { isObject } from "../lib/json.ts";
 import { decodeText } from "../lib/text_files/decode.ts";
 import { parseJsonFile } from "../lib/text_files/json.ts";
@@ -101,7 +101,7 @@ interface DockerConfig {
 
 async function readConfig(file: string): Promise<DockerConfig | undefined> {
   const refuse = (reason: string): never => {
-    throw new RuntimeError("precondition", { action: `read registry credentials "${file}"`, reason });
+    throw cannot(`read registry credentials "${file}"`, "precondition", reason);
   };
   let value: unknown;
   try {
@@ -111,13 +111,7 @@ async function readConfig(file: string): Promise<DockerConfig | undefined> {
   } catch (cause) {
     if (cause instanceof Deno.errors.NotFound || cause instanceof Deno.errors.NotADirectory) return undefined;
     if (cause instanceof RuntimeError) throw cause;
-    throw new RuntimeError(
-      "precondition",
-      { action: `read registry credentials "${file}"`, reason: (cause as Error).message },
-      {
-        cause,
-      },
-    );
+    throw cannot(`read registry credentials "${file}"`, "precondition", (cause as Error).message, { cause });
   }
   if (!isObject(value)) return refuse("it is not a JSON object");
   const { auths = {}, credHelpers = {}, credsStore } = value;
@@ -144,13 +138,8 @@ function fromEntry(
   const decoded = Buffer.from(entry.auth, "base64").toString("utf8").replace(/\0+$/, "");
   const colon = decoded.indexOf(":");
   if (colon < 1) {
-    throw new RuntimeError(
-      "precondition",
-      {
-        action: `use the credentials for "${registry}" in "${file}"`,
-        reason: "auth is not base64 of user:password",
-      },
-    );
+    const reason = "auth is not base64 of user:password";
+    throw cannot(`use the credentials for "${registry}" in "${file}"`, "precondition", reason);
   }
   return { kind: "basic", username: decoded.slice(0, colon), password: decoded.slice(colon + 1) };
 }
@@ -162,9 +151,7 @@ async function askHelper(
 ): Promise<Credentials | undefined> {
   const { server, signal } = options;
   const refuse = (reason: string, cause?: unknown): never => {
-    throw new RuntimeError("precondition", { action: `ask credential helper "${helper}"`, reason }, {
-      cause,
-    });
+    throw cannot(`ask credential helper "${helper}"`, "precondition", reason, { cause });
   };
   if (!/^[A-Za-z0-9_-]+$/.test(helper)) return refuse("its name may contain only letters, digits, _ and -");
   const program = `docker-credential-${helper}`;
@@ -192,9 +179,7 @@ async function askHelper(
       }),
       child.status,
     ]);
-    if (signal?.aborted) {
-      throw new RuntimeError("canceled", { action: `ask credential helper "${helper}"`, reason: "canceled" });
-    }
+    if (signal?.aborted) throw cannot(`ask credential helper "${helper}"`, "canceled", "canceled");
     if (deadline.signal.aborted) return refuse(`no response within ${HELPER_TIMEOUT_MS} ms`);
     if (code !== 0) {
       return /credentials not found/i.test(text) ? undefined : refuse(`exit code ${code}`);
@@ -260,10 +245,7 @@ export async function answerChallenge(
   const { registry, credentials, nowMs } = context;
   if (challenge.scheme === "basic") {
     if (credentials?.kind !== "basic") {
-      throw new RuntimeError(
-        "unauthenticated",
-        { action: `use registry "${registry}"`, reason: "it requires a user name and password" },
-      );
+      throw cannot(`use registry "${registry}"`, "unauthenticated", "it requires a user name and password");
     }
     const value = basicAuthorization(credentials.username, credentials.password);
     return { value, expiresAtMs: Infinity, kind: "password" };
@@ -301,10 +283,7 @@ async function readToken(
   context: { registry: string; realmHost: string; nowMs: number; kind: "token" | "anonymous" },
 ): Promise<Authorization> {
   const refuse = (reason: string, code: "unauthenticated" | "unavailable"): never => {
-    throw new RuntimeError(
-      code,
-      { action: `get a token for registry "${context.registry}" from "${context.realmHost}"`, reason },
-    );
+    throw cannot(`get a token for registry "${context.registry}" from "${context.realmHost}"`, code, reason);
   };
   if (response.status === 401 || response.status === 403) {
     const reason = context.kind === "anonymous"
@@ -341,12 +320,7 @@ function parseRealm(realm: string | undefined, registry: string): URL {
   try {
     return new URL(realm ?? "");
   } catch (cause) {
-    throw new RuntimeError("unavailable", {
-      action: `use registry "${registry}"`,
-      reason: "its token realm is not a URL",
-    }, {
-      cause,
-    });
+    throw cannot(`use registry "${registry}"`, "unavailable", "its token realm is not a URL", { cause });
   }
 }
 

@@ -1,5 +1,5 @@
 import { brotliDecompressSync, gunzipSync, inflateSync, zstdDecompressSync } from "node:zlib";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { concatBytes } from "../lib/streams.ts";
 
 /** Reads a response body as text. Throws `invalid` once it exceeds the limit. */
@@ -13,12 +13,7 @@ export async function boundedBytes(response: Response, maxBytes: number, what: s
   let length = 0;
   for await (const chunk of response.body ?? []) {
     length += chunk.length;
-    if (length > maxBytes) {
-      throw new RuntimeError("invalid", {
-        action: `read ${what}`,
-        reason: `it is larger than ${maxBytes} bytes`,
-      });
-    }
+    if (length > maxBytes) throw cannot(`read ${what}`, "invalid", `it is larger than ${maxBytes} bytes`);
     chunks.push(chunk);
   }
   return concatBytes(chunks);
@@ -48,12 +43,10 @@ export function decoded(
   try {
     return decode(bytes, { maxOutputLength: options.maxBytes });
   } catch (cause) {
-    throw new RuntimeError(
+    throw cannot(
+      `read a response with the content encoding "${options.coding}"`,
       "invalid",
-      {
-        action: `read a response with the content encoding "${options.coding}"`,
-        reason: (cause as Error).message,
-      },
+      (cause as Error).message,
       { cause },
     );
   }

@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf, type RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { normalizePem } from "../lib/text_files/credentials.ts";
 import { decodeText } from "../lib/text_files/decode.ts";
@@ -50,10 +50,5 @@ export async function readCertificates(dir: string): Promise<RegistryCertificate
 
 /** Returns the error for a directory whose files cannot be read or used. */
 export function unusableCertificates(dir: string, cause: unknown): RuntimeError {
-  return new RuntimeError("precondition", {
-    action: `use the certificates in "${dir}"`,
-    reason: reasonOf(cause),
-  }, {
-    cause,
-  });
+  return cannot(`use the certificates in "${dir}"`, "precondition", reasonOf(cause), { cause });
 }

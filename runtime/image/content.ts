@@ -7,7 +7,7 @@ import {
 } from "../../proto/gen/containerd/services/content/v1/content_pb.ts";
 import { type ContainerdClient, inLease, NO_TIMEOUT } from "../containerd/client.ts";
 import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { inBlocks } from "./blocks.ts";
 import { acceptsFiles, blobPath, contentRoot, ingestPath, keepIfIntact } from "./content_files.ts";
@@ -66,10 +66,7 @@ export async function ingest(options: IngestOptions): Promise<{ digest: string; 
     ref: `${options.ref}-${crypto.randomUUID()}`,
   });
   if (written.digest === digest) return { digest, existed: false };
-  throw new RuntimeError(
-    "failed",
-    { action: `repair content "${digest}"`, reason: `the received data has digest ${written.digest}` },
-  );
+  throw cannot(`repair content "${digest}"`, "failed", `the received data has digest ${written.digest}`);
 }
 
 async function ingestKnown(
@@ -199,13 +196,8 @@ async function writeAndCommit(options: IngestOptions): Promise<{ digest: string;
     });
     offset += data.length;
     if (Number(answer.offset) !== offset) {
-      throw new RuntimeError(
-        "failed",
-        {
-          action: `store content "${digest || ref}"`,
-          reason: `containerd is at offset ${answer.offset}, not ${offset}`,
-        },
-      );
+      const reason = `containerd is at offset ${answer.offset}, not ${offset}`;
+      throw cannot(`store content "${digest || ref}"`, "failed", reason);
     }
     options.onOffset?.(offset);
   };
@@ -225,16 +217,8 @@ async function writeAndCommit(options: IngestOptions): Promise<{ digest: string;
     return { digest: commit.digest || digest, existed: false };
   } catch (error) {
     if (!(error instanceof RuntimeError) || error.code !== "precondition") throw error;
-    throw new RuntimeError(
-      "failed",
-      {
-        action: `store content "${digest || ref}"`,
-        reason: `${size} bytes were received, but the digest or size does not match`,
-      },
-      {
-        cause: error,
-      },
-    );
+    const reason = `${size} bytes were received, but the digest or size does not match`;
+    throw cannot(`store content "${digest || ref}"`, "failed", reason, { cause: error });
   }
 }
 
@@ -258,12 +242,7 @@ class WriteSession implements Disposable {
   async ask(request: MessageInitShape<typeof WriteContentRequestSchema>): Promise<WriteContentResponse> {
     this.#next.resolve(request);
     const { value, done } = await this.#answers.next();
-    if (done) {
-      throw new RuntimeError("unavailable", {
-        action: "store content",
-        reason: "containerd closed the stream",
-      });
-    }
+    if (done) throw cannot("store content", "unavailable", "containerd closed the stream");
     return value;
   }
 
@@ -300,10 +279,7 @@ export async function readContent(
   const { info } = await client.content.info({ digest }, { signal: options.signal });
   const size = Number(info?.size ?? 0);
   if (size > options.maxBytes) {
-    throw new RuntimeError(
-      "invalid",
-      { action: `read content "${digest}"`, reason: `it is larger than ${options.maxBytes} bytes` },
-    );
+    throw cannot(`read content "${digest}"`, "invalid", `it is larger than ${options.maxBytes} bytes`);
   }
   const bytes = new Uint8Array(size);
   let offset = 0;
@@ -314,10 +290,7 @@ export async function readContent(
     offset += data.length;
   }
   if (offset !== size) {
-    throw new RuntimeError(
-      "failed",
-      { action: `read content "${digest}"`, reason: `${offset} of ${size} bytes were received` },
-    );
+    throw cannot(`read content "${digest}"`, "failed", `${offset} of ${size} bytes were received`);
   }
   return bytes;
 }

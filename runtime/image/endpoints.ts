@@ -1,6 +1,6 @@
 import { lookup } from "node:dns/promises";
 import { isInNetwork } from "../lib/cidr.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { isLoopback } from "../lib/hosts.ts";
 import { commandLine } from "../lib/wording/command_line.ts";
 import { isPrivateAddress } from "../access/private_address.ts";
@@ -33,13 +33,8 @@ const DOCKER_HUB_API = "registry-1.docker.io";
  */
 export function endpointsOf(reference: Reference, options: EndpointOptions): Endpoint[] {
   if (reference.registry === BUILT_REGISTRY) {
-    throw new RuntimeError(
-      "not-found",
-      {
-        action: `pull image "${reference.name}"`,
-        reason: "no reachable node has this build; deploy its application again",
-      },
-    );
+    const reason = "no reachable node has this build; deploy its application again";
+    throw cannot(`pull image "${reference.name}"`, "not-found", reason);
   }
   const mirrors = (options.mirrors[reference.registry] ?? []).map((mirror): Endpoint => {
     const url = parseMirror(mirror);
@@ -75,13 +70,8 @@ export function repositoriesUrl({ baseUrl }: Endpoint): string {
 export function requireAllowedScheme(url: URL, insecureRegistries: readonly string[]): void {
   if (url.protocol === "https:") return;
   if (url.protocol === "http:" && mayBePlain(url.host, insecureRegistries)) return;
-  throw new RuntimeError(
-    "precondition",
-    {
-      action: `reach registry "${url.host}"`,
-      reason: "plain HTTP is for loopback and --insecure-registry hosts only",
-    },
-  );
+  const reason = "plain HTTP is for loopback and --insecure-registry hosts only";
+  throw cannot(`reach registry "${url.host}"`, "precondition", reason);
 }
 
 /**
@@ -101,10 +91,8 @@ export function requireAllowedTarget(
 ): void {
   const { insecureRegistries, what } = options;
   const refuse = (reason: string) => {
-    throw new RuntimeError(
-      "precondition",
-      { action: `reach registry "${from.host}"`, reason: `it ${what} ${to.protocol}//${to.host}, ${reason}` },
-    );
+    const why = `it ${what} ${to.protocol}//${to.host}, ${reason}`;
+    throw cannot(`reach registry "${from.host}"`, "precondition", why);
   };
   if (from.protocol === "https:" && to.protocol !== "https:") refuse("which is not HTTPS");
   requireAllowedScheme(to, insecureRegistries);
@@ -130,14 +118,9 @@ export async function requirePublicTarget(
   const isPrivate = async ({ hostname }: URL) =>
     (await addressesOf(hostname.replace(/^\[|\]$/g, ""))).some(isPrivateAddress);
   if (!await isPrivate(to) || await isPrivate(from)) return;
-  throw new RuntimeError(
-    "precondition",
-    {
-      action: `reach registry "${from.host}"`,
-      reason: `it ${what} ${to.protocol}//${to.host}, which has a private address; ` +
-        `${commandLine`--insecure-registry ${to.host}`} allows that`,
-    },
-  );
+  const reason = `it ${what} ${to.protocol}//${to.host}, which has a private address; ` +
+    `${commandLine`--insecure-registry ${to.host}`} allows that`;
+  throw cannot(`reach registry "${from.host}"`, "precondition", reason);
 }
 
 /**
@@ -179,6 +162,6 @@ function parseMirror(text: string): URL {
   try {
     return new URL(/^https?:\/\//.test(text) ? text : `https://${text}`);
   } catch (cause) {
-    throw new RuntimeError("invalid", `Cannot use registry mirror "${text}": it is not a URL`, { cause });
+    throw cannot(`use registry mirror "${text}"`, "invalid", "it is not a URL", { cause });
   }
 }

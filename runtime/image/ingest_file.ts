@@ -1,5 +1,5 @@
 import { dirname } from "node:path";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf } from "../lib/errors.ts";
 import { exists } from "../lib/files.ts";
 import { writeAll } from "../lib/streams.ts";
 import { fileBlocks, inBlocks } from "./blocks.ts";
@@ -38,8 +38,8 @@ export class IngestFile implements Disposable {
    */
   async complete({ size, source, onOffset }: BlobSource): Promise<boolean> {
     if (!this.#file.tryLockSync(true)) {
-      const parts = { action: `store content "${this.#name}"`, reason: "its file is locked" };
-      throw new RuntimeError("unavailable", parts, { tag: "blob-locked" });
+      const action = `store content "${this.#name}"`;
+      throw cannot(action, "unavailable", "its file is locked", { tag: "blob-locked" });
     }
     let offset = this.#file.seekSync(0, Deno.SeekMode.End);
     // If another pull has already committed the blob, the file is renamed, and must not be written to.
@@ -85,9 +85,7 @@ export class IngestFile implements Disposable {
 
   readonly #notStored = (cause: unknown): never => {
     const code = /os error 28/.test(`${cause}`) ? "exhausted" : "failed";
-    throw new RuntimeError(code, { action: `store content "${this.#name}"`, reason: reasonOf(cause) }, {
-      cause,
-    });
+    throw cannot(`store content "${this.#name}"`, code, reasonOf(cause), { cause });
   };
 }
 

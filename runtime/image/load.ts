@@ -1,4 +1,4 @@
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import type { KeyedLock } from "../lib/locks.ts";
 import { readArchive } from "./archive.ts";
 import { hasContent, ingest, ingestKey, readContent } from "./content.ts";
@@ -130,10 +130,8 @@ class Load {
       ? images.filter(({ name }) => name.references.length > 0 || name.tag !== undefined)
       : images;
     if (named.length === 0) {
-      throw new RuntimeError(
-        "invalid",
-        "Cannot load the image archive: it contains no named image; give a name with --name",
-      );
+      const reason = "it contains no named image; give a name with --name";
+      throw cannot("load the image archive", "invalid", reason);
     }
     const names = imageNames(named.map(({ name }) => name), given);
     const registered: string[] = [];
@@ -160,10 +158,8 @@ class Load {
     const { client, snapshotter, chains, host, wait } = this.context;
     const { leaseId, signal } = this;
     if ((parseReference(image).digest ?? top.digest) !== top.digest) {
-      throw new RuntimeError(
-        "invalid",
-        `Cannot load the image archive: the name "${image}" has a digest that does not match the image's, ${top.digest}`,
-      );
+      const reason = `the name "${image}" has a digest that does not match the image's, ${top.digest}`;
+      throw cannot("load the image archive", "invalid", reason);
     }
     const isSent = ({ digest }: Descriptor) => this.#files.values().some((file) => file.digest === digest);
     const requireBlob = async (blob: Descriptor) => {
@@ -277,11 +273,11 @@ class Load {
     for (let hops = 0; this.#links.has(at) && hops < 8; hops++) at = this.#links.get(at)!;
     const file = this.#files.get(at);
     if (file === undefined) {
-      throw new RuntimeError("invalid", `Cannot load the image archive: it lacks ${JSON.stringify(path)}`);
+      throw cannot("load the image archive", "invalid", `it lacks ${JSON.stringify(path)}`);
     }
     const claimed = /^blobs\/sha256\/([0-9a-f]{64})$/.exec(at)?.[1];
     if (claimed !== undefined && file.digest !== `sha256:${claimed}`) {
-      throw new RuntimeError("invalid", `Cannot load the image archive: ${path} has digest ${file.digest}`);
+      throw cannot("load the image archive", "invalid", `${path} has digest ${file.digest}`);
     }
     return file;
   }
@@ -325,7 +321,7 @@ class Load {
 
 function parseDockerManifest(bytes: Uint8Array): { config: string; layers: string[]; tags: string[] }[] {
   const refuse = (reason: string): never => {
-    throw new RuntimeError("invalid", `Cannot load the image archive: manifest.json ${reason}`);
+    throw cannot("load the image archive", "invalid", `manifest.json ${reason}`);
   };
   let value: unknown;
   try {
@@ -395,11 +391,9 @@ export function imageNames(images: readonly ArchivedName[], given: string | unde
 }
 
 function lacksBlob(image: string, digest: string, cause?: unknown): RuntimeError {
-  return new RuntimeError("invalid", `Cannot load image "${image}": the archive lacks blob ${digest}`, {
-    cause,
-  });
+  return cannot(`load image "${image}"`, "invalid", `the archive lacks blob ${digest}`, { cause });
 }
 
 function refusal(reason: string): RuntimeError {
-  return new RuntimeError("invalid", `Cannot load the image archive: ${reason}`);
+  return cannot("load the image archive", "invalid", reason);
 }

@@ -2,7 +2,7 @@ import type { ContainerdClient } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import { untilAborted } from "../lib/async.ts";
 import { CHUNK_BYTES } from "../lib/chunks.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { ingestKey } from "./content.ts";
 import { blobPath, contentRoot, ingestPath } from "./content_files.ts";
@@ -140,7 +140,7 @@ async function* follow(
 }
 
 function notHere(digest: string): RuntimeError {
-  return new RuntimeError("not-found", `Cannot read blob "${digest}": it is not on this node`);
+  return cannot(`read blob "${digest}"`, "not-found", "it is not on this node");
 }
 
 /** Planned or running download of a blob to this node. */

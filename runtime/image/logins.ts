@@ -75,5 +75,5 @@ export function isRejection(error: unknown): error is RuntimeError {
 
 function withAdvice(rejection: RuntimeError, advice: string): RuntimeError {
   const { code, action, reason } = rejection;
-  return new RuntimeError(code, { action, reason: `${reason}; ${advice}` }, { cause: rejection });
+  return new RuntimeError(code, `${reason}; ${advice}`, { action, cause: rejection });
 }

@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { HOST_ARCHITECTURE, type Platform } from "./platform.ts";
 import type { ImageHealthcheck } from "../contract/images.ts";
 
@@ -272,7 +272,7 @@ function parseJson(bytes: Uint8Array, what: string): Record<string, unknown> {
   try {
     value = JSON.parse(new TextDecoder("utf-8", { fatal: true }).decode(bytes));
   } catch (cause) {
-    throw new RuntimeError("invalid", { action: `read the ${what}`, reason: "it is not JSON" }, { cause });
+    throw cannot(`read the ${what}`, "invalid", "it is not JSON", { cause });
   }
   if (typeof value !== "object" || value === null || Array.isArray(value)) {
     return bad(what, "it is not a JSON object");
@@ -302,5 +302,5 @@ function text(value: unknown): string | undefined {
 }
 
 function bad(what: string, reason: string): never {
-  throw new RuntimeError("invalid", { action: `read the ${what}`, reason });
+  throw cannot(`read the ${what}`, "invalid", reason);
 }

@@ -9,7 +9,7 @@ import type { Reclaim } from "../kernel/disk_level.ts";
 import type { Image as ImageRecord } from "../../proto/gen/containerd/services/images/v1/images_pb.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import type { Credentials, CredentialStore } from "./auth.ts";
 import { addLabels, hasContent, readContent } from "./content.ts";
@@ -265,9 +265,7 @@ export class ImageStore implements AsyncDisposable {
     } catch (cause) {
       if (signal?.aborted || !deadline.signal.aborted) throw cause;
       const reason = `no usable response within ${RESOLVE_MS / 1000} s`;
-      throw new RuntimeError("unavailable", { action: `reach registry "${reference.registry}"`, reason }, {
-        cause,
-      });
+      throw cannot(`reach registry "${reference.registry}"`, "unavailable", reason, { cause });
     }
   }
 
@@ -318,7 +316,7 @@ export class ImageStore implements AsyncDisposable {
         return { manifestDigest: content.manifestDigest, configDigest: content.manifest.config.digest };
       }
     }
-    throw new RuntimeError("not-found", `Cannot read image "${text}": it was removed meanwhile`);
+    throw cannot(`read image "${text}"`, "not-found", "it was removed meanwhile");
   }
 
   /**
@@ -421,11 +419,8 @@ export class ImageStore implements AsyncDisposable {
     } catch (error) {
       if (!(error instanceof RuntimeError) || error.code === "canceled") throw error;
       const { code, action = "pull it", reason } = error;
-      throw new RuntimeError(
-        code,
-        `Cannot use image "${name}" in the version ${digest}: it is not on this node, and the node cannot ${action}: ${reason}`,
-        { cause: error },
-      );
+      const why = `it is not on this node, and the node cannot ${action}: ${reason}`;
+      throw cannot(`use image "${name}" in the version ${digest}`, code, why, { cause: error });
     }
   }
 
@@ -438,10 +433,7 @@ export class ImageStore implements AsyncDisposable {
     const record = await this.#record(reference.name, options.signal);
     const image = await this.#unpacked(record, options.signal);
     if (image === undefined) {
-      throw new RuntimeError(
-        "failed",
-        { action: `pull image "${reference.name}"`, reason: "it was removed during the pull" },
-      );
+      throw cannot(`pull image "${reference.name}"`, "failed", "it was removed during the pull");
     }
     return image;
   }
@@ -545,7 +537,7 @@ export class ImageStore implements AsyncDisposable {
 }
 
 function notHere(name: string, cause?: unknown): RuntimeError {
-  return new RuntimeError("not-found", `Cannot find image "${name}": it is not on this node`, { cause });
+  return cannot(`find image "${name}"`, "not-found", "it is not on this node", { cause });
 }
 
 /** Maximum number of images in a {@linkcode RecentImages}. Beyond it, the oldest is evicted. */

@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import { formatSize } from "../kernel/disk_level.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { type KeyedLock, Semaphore } from "../lib/locks.ts";
 import { hasContent, ingest, ingestKey, readContent } from "./content.ts";
 import type { Downloads } from "./local_blobs.ts";
@@ -72,13 +72,7 @@ export function pullImage(
         failure.abort(error);
         await pull.settled();
         if (options.signal?.aborted) {
-          throw new RuntimeError(
-            "canceled",
-            { action: `pull image "${reference.name}"`, reason: "canceled" },
-            {
-              cause: error,
-            },
-          );
+          throw cannot(`pull image "${reference.name}"`, "canceled", "canceled", { cause: error });
         }
         if (!pull.isRetryable || attempt === MAX_ATTEMPTS) throw error;
       }
@@ -222,7 +216,7 @@ class Pull {
         const reason = `layer ${digest} has ${formatSize(size)}, and ${
           formatSize(MAX_LAYER_BYTES)
         } is the limit`;
-        throw new RuntimeError("invalid", { action: `pull image "${reference.name}"`, reason });
+        throw cannot(`pull image "${reference.name}"`, "invalid", reason);
       }
       if (!await hasContent(this.context.client, digest, signal)) missingBytes += size;
     }
@@ -350,10 +344,7 @@ class ImageSource {
 
   #notOnMembers(digest: string): RuntimeError {
     const { name } = this.#image.reference;
-    return new RuntimeError("not-found", {
-      action: `pull image "${name}"`,
-      reason: `no reachable node has ${digest}`,
-    });
+    return cannot(`pull image "${name}"`, "not-found", `no reachable node has ${digest}`);
   }
 
   /** Finds other nodes that can provide blobs of the image. `top` is the digest of the image's index or manifest. */

@@ -6,7 +6,7 @@ import type {
 } from "../../proto/gen/containerd/services/images/v1/images_pb.ts";
 import { type ContainerdClient, NO_TIMEOUT } from "../containerd/client.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { ingest, ingestKey } from "./content.ts";
 import { syncBlobNames } from "./content_files.ts";
 import {
@@ -41,18 +41,11 @@ export function checkConfig(
     requireSuitable(platform, { image, host });
   }
   if (config.diffIds.length !== manifest.layers.length) {
-    throw new RuntimeError(
-      "invalid",
-      {
-        action: `use image "${image}"`,
-        reason:
-          `its configuration names ${config.diffIds.length} layers, its manifest ${manifest.layers.length}`,
-      },
-    );
+    const reason =
+      `its configuration names ${config.diffIds.length} layers, its manifest ${manifest.layers.length}`;
+    throw cannot(`use image "${image}"`, "invalid", reason);
   }
-  if (manifest.layers.length === 0) {
-    throw new RuntimeError("invalid", { action: `use image "${image}"`, reason: "it has no layers" });
-  }
+  if (manifest.layers.length === 0) throw cannot(`use image "${image}"`, "invalid", "it has no layers");
   return config;
 }
 

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 
 /**
  * Maximum length of an image reference, including tag and digest, in characters. The specification limits only the name, to 255
@@ -48,10 +48,7 @@ const DIGEST = /^sha256:[0-9a-f]{64}$/;
  */
 export function parseReference(text: string): Reference {
   const refuse = (reason: string): never => {
-    throw new RuntimeError(
-      "invalid",
-      `Cannot use image ${JSON.stringify(text.slice(0, MAX_NAME_LENGTH))}: ${reason}`,
-    );
+    throw cannot(`use image ${JSON.stringify(text.slice(0, MAX_NAME_LENGTH))}`, "invalid", reason);
   };
   if (text === "") refuse("the reference is empty");
   if (text.length > MAX_REFERENCE_LENGTH) {
@@ -134,12 +131,8 @@ export function parseRegistry(text: string): string {
     // Discard the parser's error, which is worded for image references. The error thrown below is worded for
     // registries.
   }
-  throw new RuntimeError(
-    "invalid",
-    `Cannot use registry ${
-      JSON.stringify(text.slice(0, MAX_NAME_LENGTH))
-    }: it is not a host such as ghcr.io or localhost:5000`,
-  );
+  const reason = "it is not a host such as ghcr.io or localhost:5000";
+  throw cannot(`use registry ${JSON.stringify(text.slice(0, MAX_NAME_LENGTH))}`, "invalid", reason);
 }
 
 /**

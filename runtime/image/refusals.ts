@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { parseRetryAfter } from "../lib/retry.ts";
 import type { Authorization } from "./auth.ts";
 import { explanationOf } from "./explanation.ts";
@@ -54,15 +54,12 @@ export async function refusal(
       : `the repository does not exist, or ${
         authorization === "anonymous" ? "needs a login" : "the credentials give no access to it"
       }`;
-    return new RuntimeError("unauthenticated", {
-      action,
-      reason: `${reason} (status ${status}${explanation})`,
-    });
+    return cannot(action, "unauthenticated", `${reason} (status ${status}${explanation})`);
   }
   if (status === 404 && !isLogin) {
     const missing = path.startsWith("manifests/") ? "such image" : path.replace("blobs/", "blob ");
-    return new RuntimeError("not-found", { action, reason: `the registry has no ${missing}${explanation}` });
+    return cannot(action, "not-found", `the registry has no ${missing}${explanation}`);
   }
   const reason = `the registry responded with status ${status}${explanation}`;
-  return new RuntimeError("failed", { action, reason });
+  return cannot(action, "failed", reason);
 }

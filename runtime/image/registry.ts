@@ -1,5 +1,5 @@
 import { sleep, untilAborted } from "../lib/async.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { answerChallenge, type Authorization, type CredentialStore, parseChallenges } from "./auth.ts";
 import { bufferFor } from "./blocks.ts";
 import { boundedBytes, decoded } from "./body.ts";
@@ -192,11 +192,8 @@ export class RegistryClient implements Disposable {
       }
       return (await this.manifest(reference, target, { signal })).digest;
     }
-    throw new RuntimeError(
-      "unavailable",
-      { action: `reach registry "${reference.registry}"`, reason: `${silence?.message}` },
-      { cause: silence },
-    );
+    const reason = `${silence?.message}`;
+    throw cannot(`reach registry "${reference.registry}"`, "unavailable", reason, { cause: silence });
   }
 
   /**
@@ -234,10 +231,7 @@ export class RegistryClient implements Disposable {
           );
           const digest = digestOf(bytes);
           if (expected !== undefined && digest !== expected) {
-            throw new RuntimeError(
-              "failed",
-              { action: what, reason: `the manifest's digest is ${digest}, not ${expected}` },
-            );
+            throw cannot(what, "failed", `the manifest's digest is ${digest}, not ${expected}`);
           }
           const mediaType = manifestType(bytes, headers.get("content-type") ?? "", reference.name);
           return { bytes, digest, mediaType, endpoint, nextPage: nextPageOf(headers.get("link")) };
@@ -308,10 +302,7 @@ export class RegistryClient implements Disposable {
           skip = Math.max(0, skip - chunk.length);
           if (rest === undefined) continue;
           if (position + rest.length > descriptor.size) {
-            throw new RuntimeError(
-              "failed",
-              { action: what, reason: `it is larger than the ${descriptor.size} bytes announced` },
-            );
+            throw cannot(what, "failed", `it is larger than the ${descriptor.size} bytes announced`);
           }
           position += rest.length;
           failures = 0;
@@ -321,7 +312,7 @@ export class RegistryClient implements Disposable {
       } catch (error) {
         if (!(error instanceof TransientError)) throw error;
         if (++failures >= MAX_BLOB_ATTEMPTS) {
-          throw new RuntimeError("unavailable", { action: what, reason: error.message }, { cause: error });
+          throw cannot(what, "unavailable", error.message, { cause: error });
         }
         await this.#wait(retryDelayMs(failures, Math.random(), error.afterMs), signal);
       }
@@ -434,10 +425,8 @@ export class RegistryClient implements Disposable {
       : undefined;
     const challenge = parseChallenges(response.headers.get("www-authenticate") ?? "")[0];
     if (challenge === undefined) {
-      throw new RuntimeError(
-        "unauthenticated",
-        { action: `use registry "${registry}"`, reason: "it offers no supported authentication scheme" },
-      );
+      const reason = "it offers no supported authentication scheme";
+      throw cannot(`use registry "${registry}"`, "unauthenticated", reason);
     }
     return await answerChallenge(challenge, {
       registry,
@@ -488,16 +477,11 @@ export class RegistryClient implements Disposable {
       using _ = exchange;
       const next = URL.parse(location, url);
       if (next === null) {
-        throw new RuntimeError(
-          "failed",
-          { action: `reach registry "${start.host}"`, reason: "it redirects to something that is not a URL" },
-        );
+        const reason = "it redirects to something that is not a URL";
+        throw cannot(`reach registry "${start.host}"`, "failed", reason);
       }
       if (hops >= MAX_REDIRECTS) {
-        throw new RuntimeError(
-          "failed",
-          { action: `reach registry "${start.host}"`, reason: `more than ${MAX_REDIRECTS} redirects` },
-        );
+        throw cannot(`reach registry "${start.host}"`, "failed", `more than ${MAX_REDIRECTS} redirects`);
       }
       await this.#requireAllowed(url, next, { what: "redirects to", signal: init.signal });
       if (next.origin !== url.origin) {
@@ -601,10 +585,7 @@ export function startOf(response: Response, wanted: number, what: string): numbe
   if (response.status === 200) return 0;
   const start = /^bytes (\d+)-/.exec(response.headers.get("content-range") ?? "")?.[1];
   if (start === undefined || Number(start) > wanted) {
-    throw new RuntimeError("failed", {
-      action: what,
-      reason: "the registry sent another range than was asked for",
-    });
+    throw cannot(what, "failed", "the registry sent another range than was asked for");
   }
   return Number(start);
 }
@@ -617,5 +598,5 @@ function redirectRejected(
   const remedy =
     "Logins do not follow redirects, so use that host in the name of a private image, and log in to that host";
   const reason = `${cause.reason}. Registry "${reference.registry}" redirects to "${host}". ${remedy}`;
-  return new RuntimeError("precondition", { action: cause.action, reason }, { cause });
+  return new RuntimeError("precondition", reason, { action: cause.action, cause });
 }

@@ -1,5 +1,5 @@
 import { backoffMs } from "../lib/backoff.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { retry } from "../lib/retry.ts";
 
 /**
@@ -75,7 +75,7 @@ export async function withRetries<T>(
     });
   } catch (error) {
     if (!(error instanceof TransientError)) throw error;
-    throw new RuntimeError("unavailable", { action: options.what, reason: error.message }, { cause: error });
+    throw cannot(options.what, "unavailable", error.message, { cause: error });
   }
 }
 

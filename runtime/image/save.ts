@@ -4,7 +4,7 @@ import { Readable } from "node:stream";
 import { pipeline } from "node:stream/promises";
 // @ts-types="@types/tar-stream"
 import { type Pack, pack } from "tar-stream";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 import type { LocalBlobs } from "./local_blobs.ts";
 import {
   type Descriptor,
@@ -166,10 +166,7 @@ class Save {
   }
 
   #missing(digest: string): RuntimeError {
-    return new RuntimeError(
-      "not-found",
-      `Cannot save image "${this.image.name}": no reachable node has ${digest}`,
-    );
+    return cannot(`save image "${this.image.name}"`, "not-found", `no reachable node has ${digest}`);
   }
 }
 

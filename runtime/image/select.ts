@@ -1,4 +1,4 @@
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import {
   type Descriptor,
   type Document,
@@ -77,10 +77,7 @@ class Selection {
       return { indexes: [], manifest: { ...document, parsed }, isPlatformKnown };
     }
     if (depth >= MAX_INDEX_DEPTH) {
-      throw new RuntimeError(
-        "invalid",
-        { action: `use image "${image}"`, reason: `more than ${MAX_INDEX_DEPTH} nested indexes` },
-      );
+      throw cannot(`use image "${image}"`, "invalid", `more than ${MAX_INDEX_DEPTH} nested indexes`);
     }
     const entries = parseIndex(document.bytes, image);
     let failure: unknown;
@@ -129,16 +126,10 @@ class Selection {
     const { image, host } = this.#options;
     const offered = entries.flatMap(({ platform }) => platform === undefined ? [] : platformName(platform))
       .filter((name) => name !== "unknown/unknown");
-    return new RuntimeError(
-      "not-found",
-      {
-        action: `use image "${image}"`,
-        reason: `it has no variant for ${platformName(host)}, only ${
-          offered.join(", ") || "entries without a platform"
-        }`,
-      },
-      { tag: "other-platform" },
-    );
+    const reason = `it has no variant for ${platformName(host)}, only ${
+      offered.join(", ") || "entries without a platform"
+    }`;
+    return cannot(`use image "${image}"`, "not-found", reason, { tag: "other-platform" });
   }
 }
 
@@ -146,12 +137,6 @@ class Selection {
 export function requireSuitable(platform: Platform, context: { image: string; host: Platform }): void {
   const { image, host } = context;
   if (suitability(platform, host) !== undefined) return;
-  throw new RuntimeError(
-    "not-found",
-    {
-      action: `use image "${image}"`,
-      reason: `it is for ${platformName(platform)}, this machine is ${platformName(host)}`,
-    },
-    { tag: "other-platform" },
-  );
+  const reason = `it is for ${platformName(platform)}, this machine is ${platformName(host)}`;
+  throw cannot(`use image "${image}"`, "not-found", reason, { tag: "other-platform" });
 }

@@ -1,6 +1,6 @@
 import type { ContainerdClient } from "../containerd/client.ts";
 import { type DiskAmount, diskLevelOf, formatSize, type Reclaim, reserveOf } from "../kernel/disk_level.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { guarded } from "../lib/guard.ts";
 import { visibleRoot } from "./content_files.ts";
 
@@ -99,10 +99,7 @@ export class ImageSpace {
       : `it needs ${formatSize(bytes)}, and the node's disk has ${
         formatSize(Math.max(0, usable.bytes))
       } free besides its reserve`;
-    throw new RuntimeError("exhausted", {
-      action: this.#action,
-      reason: `${reason}; free space, or enlarge the disk`,
-    });
+    throw cannot(this.#action, "exhausted", `${reason}; free space, or enlarge the disk`);
   }
 
   /** Returns the margin of a disk, and how much images may still use of it, which can be negative. */

@@ -6,7 +6,7 @@ import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
 import { prepareWithRetry } from "../containerd/retries.ts";
 import { allDone } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
-import { isDiskFull, RuntimeError } from "../lib/errors.ts";
+import { cannot, isDiskFull, RuntimeError } from "../lib/errors.ts";
 import { syncDirectory, syncFileSystem, syncTree } from "../lib/files.ts";
 import type { KeyedLock } from "../lib/locks.ts";
 import { snapshotLayers } from "../oci/rootfs.ts";
@@ -203,13 +203,8 @@ async function withFiles(
         mounts,
       }, { signal, timeoutMs: NO_TIMEOUT, ...inLease(leaseId) });
       if (applied?.digest !== layer.diffId) {
-        throw new RuntimeError(
-          "failed",
-          {
-            action: `unpack layer "${layer.descriptor.digest}"`,
-            reason: `its digest is ${applied?.digest}, but the image expects ${layer.diffId}`,
-          },
-        );
+        const reason = `its digest is ${applied?.digest}, but the image expects ${layer.diffId}`;
+        throw cannot(`unpack layer "${layer.descriptor.digest}"`, "failed", reason);
       }
     }, { dir, signal });
     await use({ key, dir });
@@ -271,6 +266,6 @@ async function run(
   command: { program: string; args: readonly string[]; signal?: AbortSignal },
 ): Promise<string> {
   const { code, stdout, stderr } = await runCommand({ ...command, timeoutMs: Infinity });
-  if (code !== 0) throw new RuntimeError("failed", { action: `use layer "${dir}"`, reason: stderr.trim() });
+  if (code !== 0) throw cannot(`use layer "${dir}"`, "failed", stderr.trim());
   return stdout;
 }

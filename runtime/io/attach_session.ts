@@ -1,5 +1,5 @@
 import type { ProcessSession, WindowSize } from "../engine.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import type { FifoWriter } from "./fifo.ts";
 import type { LogFile } from "./log_file.ts";
 import { readLog } from "./log_reader.ts";
@@ -81,10 +81,7 @@ export class AttachSession implements ProcessSession {
   write(data: Uint8Array): Promise<void> {
     if (this.#options.stdin) return this.#options.stdin.write(data);
     return Promise.reject(
-      new RuntimeError(
-        "precondition",
-        `Cannot write to "${this.#options.process.containerId}": stdin is not open`,
-      ),
+      cannot(`write to "${this.#options.process.containerId}"`, "precondition", "stdin is not open"),
     );
   }
 
@@ -97,7 +94,7 @@ export class AttachSession implements ProcessSession {
   async resize(window: WindowSize): Promise<void> {
     if (!this.tty) {
       const { containerId } = this.#options.process;
-      throw new RuntimeError("precondition", `Cannot resize "${containerId}": it has no terminal`);
+      throw cannot(`resize "${containerId}"`, "precondition", "it has no terminal");
     }
     await this.#options.process.resize(window);
   }

@@ -5,7 +5,7 @@ import { isProcessOf, ownGroupOf } from "../kernel/processes.ts";
 import { anyJson, RUNTIME_PROCESS_TYPE_URL } from "../containerd/any.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import type { ExecOptions } from "../engine.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { KeyedLock } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import { execStartError } from "./exec_error.ts";
@@ -257,7 +257,7 @@ function processOf({ id, spec: encoded }: Container): ProcessSpec {
     const spec = JSON.parse(new TextDecoder().decode(encoded!.value)) as { process?: ProcessSpec };
     return spec.process ?? {};
   } catch (error) {
-    throw new RuntimeError("failed", `Cannot exec in "${id}": its spec cannot be read`, { cause: error });
+    throw cannot(`exec in "${id}"`, "failed", "its spec cannot be read", { cause: error });
   }
 }
 

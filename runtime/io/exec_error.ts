@@ -1,4 +1,4 @@
-import { RuntimeError } from "../lib/errors.ts";
+import { RuntimeError, type RuntimeErrorOptions } from "../lib/errors.ts";
 
 /** Exit code for a command that exists but cannot be run, as in shells and Docker. */
 const EXIT_NOT_EXECUTABLE = 126;
@@ -8,8 +8,8 @@ export const EXIT_NOT_FOUND = 127;
 
 /** Error for a command that could not be started in a container. Clients exit with {@linkcode exitCode}. */
 export class ExecStartError extends RuntimeError {
-  constructor(message: string, readonly exitCode: 126 | 127, options?: ErrorOptions) {
-    super("precondition", message, options);
+  constructor(reason: string, readonly exitCode: 126 | 127, options?: RuntimeErrorOptions) {
+    super("precondition", reason, options);
   }
 }
 
@@ -28,9 +28,8 @@ export function execStartError(error: unknown, command: string, containerId: str
     ? [NO_DIRECTORY, ...REASONS].find(({ pattern }) => pattern.test(error.message))
     : REASONS.find(({ pattern }) => pattern.test(ofCommand));
   if (!reason) return error;
-  return new ExecStartError(`Cannot exec "${command}" in "${containerId}": ${reason.text}`, reason.exitCode, {
-    cause: error,
-  });
+  const action = `exec "${command}" in "${containerId}"`;
+  return new ExecStartError(reason.text, reason.exitCode, { action, cause: error });
 }
 
 /**

@@ -1,6 +1,6 @@
 import type { ExecOptions } from "../engine.ts";
 import { untilAborted } from "../lib/async.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import {
   CHECK_PREFIX,
@@ -75,17 +75,13 @@ export class Execs implements AsyncDisposable {
     const { root, maxExecs = MAX_EXECS } = this.#options;
     const { healthCheck, signal } = options;
     if (!healthCheck && this.count >= maxExecs) {
-      throw new RuntimeError(
-        "exhausted",
-        `Cannot exec in "${id}": ${maxExecs} exec processes are already running, which is the limit`,
-      );
+      const reason = `${maxExecs} exec processes are already running, which is the limit`;
+      throw cannot(`exec in "${id}"`, "exhausted", reason);
     }
     const detached = [...this.#open.values()].filter((each) => each.id === id && each.options.isDetached);
     if (options.isDetached && detached.length >= MAX_DETACHED_EXECS) {
-      throw new RuntimeError(
-        "exhausted",
-        `Cannot exec in "${id}": ${MAX_DETACHED_EXECS} detached processes are already running in it, which is the limit`,
-      );
+      const reason = `${MAX_DETACHED_EXECS} detached processes are already running in it, which is the limit`;
+      throw cannot(`exec in "${id}"`, "exhausted", reason);
     }
     const prefix = healthCheck ? CHECK_PREFIX : options.endsGroup ? GROUP_PREFIX : "exec-";
     const execId = `${prefix}${crypto.randomUUID()}`;
@@ -108,7 +104,7 @@ export class Execs implements AsyncDisposable {
     } catch (error) {
       this.#open.delete(execId);
       if (!signal?.aborted || error instanceof RuntimeError) throw error;
-      throw new RuntimeError("canceled", `Cannot exec in "${id}": canceled`, { cause: error });
+      throw cannot(`exec in "${id}"`, "canceled", "canceled", { cause: error });
     }
   }
 

@@ -2,7 +2,7 @@ import net from "node:net";
 import { cString, lastErrno, libc } from "../deno/c_library.ts";
 import { sleep } from "../lib/async.ts";
 import { CHUNK_BYTES } from "../lib/chunks.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 
 /** Maximum number of pending bytes per writer. Beyond it, the sender waits. */
 export const MAX_PENDING_WRITE_BYTES = 4 << 20;
@@ -55,7 +55,7 @@ export class FifoReader implements Disposable {
         if (socket.destroyed) break;
       }
       if (socket.errored && !this.#closed) {
-        throw new RuntimeError("failed", "Cannot read output: the FIFO broke", { cause: socket.errored });
+        throw cannot("read output", "failed", "the FIFO broke", { cause: socket.errored });
       }
     } finally {
       this[Symbol.dispose]();
@@ -100,10 +100,7 @@ export class FifoWriter implements Disposable {
   async write(data: Uint8Array): Promise<void> {
     if (this.#closed) return;
     if (this.#pendingBytes + data.length > MAX_PENDING_WRITE_BYTES) {
-      throw new RuntimeError(
-        "exhausted",
-        `Cannot write to stdin: more than ${MAX_PENDING_WRITE_BYTES} bytes are pending`,
-      );
+      throw cannot("write to stdin", "exhausted", `more than ${MAX_PENDING_WRITE_BYTES} bytes are pending`);
     }
     if (!this.#isLarge && data.length >= BULK_BYTES) {
       this.#isLarge = true;
@@ -177,10 +174,7 @@ function enlargePipe(fd: number): void {
 
 function systemError(action: string): RuntimeError {
   const errno = lastErrno();
-  if (errno === ENXIO) return new RuntimeError("precondition", `Cannot ${action}: nobody reads it`);
+  if (errno === ENXIO) return cannot(action, "precondition", "nobody reads it");
   const exhausted = errno === EMFILE || errno === ENFILE || errno === ENOSPC;
-  return new RuntimeError(
-    exhausted ? "exhausted" : "failed",
-    `Cannot ${action}: system error (errno ${errno})`,
-  );
+  return cannot(action, exhausted ? "exhausted" : "failed", `system error (errno ${errno})`);
 }

@@ -1,4 +1,4 @@
-import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
+import { cannot, reasonOf, RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 
 /**
  * Converts a file system error to a RuntimeError `Cannot <action>: <reason>`; RuntimeErrors are returned
@@ -7,7 +7,7 @@ import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts"
 export function errorFromIo(error: unknown, action: string): RuntimeError {
   if (error instanceof RuntimeError) return error;
   const reason = reasonOf(error);
-  return new RuntimeError(codeOf(error), `Cannot ${action}: ${reason}`, { cause: error });
+  return cannot(action, codeOf(error), reason, { cause: error });
 }
 
 /** Creates a directory that only its owner can use, with its parents. Throws RuntimeError. */

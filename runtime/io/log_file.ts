@@ -1,6 +1,6 @@
 import type { LogLimits } from "../contract/logs.ts";
 import { AbortScope } from "../lib/async.ts";
-import { isDiskFull, RuntimeError } from "../lib/errors.ts";
+import { cannot, isDiskFull } from "../lib/errors.ts";
 import { ignoreMissing, writeAtomically } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { FileChanges } from "./file_changes.ts";
@@ -316,7 +316,7 @@ async function punchHole(path: string, from: number, to: number): Promise<void> 
   const reason = new TextDecoder().decode(output.stderr).trim() ||
     `fallocate exited with code ${output.code}`;
   const code = /not supported|unsupported/i.test(reason) ? "precondition" : "failed";
-  throw new RuntimeError(code, `Cannot trim log "${path}": ${reason}`);
+  throw cannot(`trim log "${path}"`, code, reason);
 }
 
 /** Reports whether the file system of the logs supports {@linkcode punchHole}. Logs an error if it does not. */

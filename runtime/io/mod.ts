@@ -15,7 +15,7 @@ import type {
   LogPart,
   ProcessSession,
 } from "../engine.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { Semaphore } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import { removeAll } from "../lib/files.ts";
@@ -275,15 +275,13 @@ export class ContainerIo implements AsyncDisposable {
     const { process } = await this.#options.client.tasks.get({ containerId: id }, { signal: options.signal })
       .catch((error) => {
         if (!isNotFound(error)) throw error;
-        throw new RuntimeError("precondition", `Cannot attach to "${id}": it is not running`, {
-          cause: error,
-        });
+        throw cannot(`attach to "${id}"`, "precondition", "it is not running", { cause: error });
       });
     if (!process || process.status === TASK_STOPPED) {
-      throw new RuntimeError("precondition", `Cannot attach to "${id}": it is not running`);
+      throw cannot(`attach to "${id}"`, "precondition", "it is not running");
     }
     if (options.stdin && process.stdin === "") {
-      throw new RuntimeError("precondition", `Cannot attach to "${id}": its stdin was not kept open`);
+      throw cannot(`attach to "${id}"`, "precondition", "its stdin was not kept open");
     }
     const task = new TaskProcess(this.#options.client, id, this);
     using stack = new DisposableStack();
@@ -442,9 +440,7 @@ export class ContainerIo implements AsyncDisposable {
       return new FifoWriter(path, { reader: "present" });
     } catch (error) {
       if (!(error instanceof RuntimeError) || error.code !== "precondition") throw error;
-      throw new RuntimeError("precondition", `Cannot attach to "${id}": its stdin is closed`, {
-        cause: error,
-      });
+      throw cannot(`attach to "${id}"`, "precondition", "its stdin is closed", { cause: error });
     }
   }
 
@@ -455,17 +451,17 @@ export class ContainerIo implements AsyncDisposable {
 }
 
 function noLog(id: string, cause?: unknown): RuntimeError {
-  return new RuntimeError("not-found", `Cannot read the log of "${id}": there is none`, { cause });
+  return cannot(`read the log of "${id}"`, "not-found", "there is none", { cause });
 }
 
 function checkedId(id: string): string {
   if (ID_PATTERN.test(id)) return id;
-  throw new RuntimeError("invalid", `Cannot use "${id.slice(0, 64)}": it is not a valid container id`);
+  throw cannot(`use "${id.slice(0, 64)}"`, "invalid", "it is not a valid container id");
 }
 
 function checkCount(value: number | undefined, name: string): void {
   if (value === undefined || (Number.isSafeInteger(value) && value >= 0)) return;
-  throw new RuntimeError("invalid", `Cannot read logs: ${name} ${value} is not a non-negative integer`);
+  throw cannot("read logs", "invalid", `${name} ${value} is not a non-negative integer`);
 }
 
 async function removeIfThere(path: string): Promise<void> {

@@ -1,5 +1,5 @@
 import type { ProcessSession, WindowSize } from "../engine.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { BoundedQueue } from "../lib/bounded_queue.ts";
 import type { FifoReader, FifoWriter } from "./fifo.ts";
 import { pause, type TaskProcess } from "./task_process.ts";
@@ -70,7 +70,7 @@ export abstract class PipedProcess implements ProcessSession {
   write(data: Uint8Array): Promise<void> {
     if (this.#options.stdin) return this.#options.stdin.write(data);
     return Promise.reject(
-      new RuntimeError("precondition", `Cannot write to process ${this.pid}: its stdin is not open`),
+      cannot(`write to process ${this.pid}`, "precondition", "its stdin is not open"),
     );
   }
 
@@ -81,9 +81,7 @@ export abstract class PipedProcess implements ProcessSession {
   }
 
   async resize(window: WindowSize): Promise<void> {
-    if (!this.tty) {
-      throw new RuntimeError("precondition", `Cannot resize process ${this.pid}: it has no terminal`);
-    }
+    if (!this.tty) throw cannot(`resize process ${this.pid}`, "precondition", "it has no terminal");
     if (!this.hasEnded) await this.#options.process.resize(window);
   }
 

@@ -3,7 +3,7 @@ import type { Container } from "../../proto/gen/containerd/services/containers/v
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import type { ExecOptions } from "../engine.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import type { LayerAccess } from "../oci/layered_fs.ts";
 import { needsUserFiles, readUserFiles } from "../oci/rootfs.ts";
 import { mergeEnv } from "../oci/spec.ts";
@@ -52,7 +52,7 @@ export function execProcessSpec(base: ProcessSpec, options: ExecOptions, user?: 
 
 function check(options: ExecOptions): void {
   const refuse = (reason: string) => {
-    throw new RuntimeError("invalid", `Cannot exec "${options.args[0] ?? ""}": ${reason}`);
+    throw cannot(`exec "${options.args[0] ?? ""}"`, "invalid", reason);
   };
   if (options.args.length === 0 || options.args[0] === "") refuse("no command given");
   if (options.workingDirectory && !options.workingDirectory.startsWith("/")) {
@@ -91,9 +91,7 @@ export async function resolveContainerUser(
 ): Promise<ContainerUser> {
   const { user, layerFiles, rootOf, signal } = options;
   const { container } = await client.containers.get({ id: containerId }, { signal });
-  if (!container) {
-    throw new RuntimeError("not-found", `Cannot find user "${user}": no container "${containerId}"`);
-  }
+  if (!container) throw cannot(`find user "${user}"`, "not-found", `no container "${containerId}"`);
   const { mounts } = await client.snapshots.mounts({
     snapshotter: container.snapshotter,
     key: container.snapshotKey,

@@ -4,7 +4,7 @@ import { isNotFound } from "../containerd/errors.ts";
 import type { WindowSize } from "../engine.ts";
 import { AbortScope, sleep } from "../lib/async.ts";
 import { backoffMs } from "../lib/backoff.ts";
-import { isUnreachable, RuntimeError } from "../lib/errors.ts";
+import { cannot, isUnreachable, RuntimeError } from "../lib/errors.ts";
 
 /** Delay between retries of a failed containerd call, in milliseconds. */
 const RETRY_MS = 200;
@@ -70,10 +70,7 @@ export class TaskProcess {
   /** Sends a signal to the process. Does nothing if the process has exited. Throws RuntimeError. */
   async kill(signalNumber: number): Promise<void> {
     if (!Number.isInteger(signalNumber) || signalNumber < 1 || signalNumber > 64) {
-      throw new RuntimeError(
-        "invalid",
-        `Cannot signal "${this.containerId}": no signal has number ${signalNumber}`,
-      );
+      throw cannot(`signal "${this.containerId}"`, "invalid", `no signal has number ${signalNumber}`);
     }
     try {
       await this.#client.tasks.kill({ ...this.#name(), signal: signalNumber });
@@ -86,10 +83,8 @@ export class TaskProcess {
   async resize(window: WindowSize): Promise<void> {
     for (const value of [window.columns, window.rows]) {
       if (!Number.isInteger(value) || value < 1 || value > 0xffff) {
-        throw new RuntimeError(
-          "invalid",
-          `Cannot resize the terminal of "${this.containerId}": ${window.columns}x${window.rows} is not a valid size`,
-        );
+        const reason = `${window.columns}x${window.rows} is not a valid size`;
+        throw cannot(`resize the terminal of "${this.containerId}"`, "invalid", reason);
       }
     }
     try {
@@ -137,7 +132,7 @@ export class TaskProcess {
 /** Resolves after a delay. Throws `canceled` if the signal aborts first. */
 export function pause(ms: number, signal: AbortSignal): Promise<void> {
   return sleep(ms, signal).catch((cause) => {
-    throw new RuntimeError("canceled", "Cannot wait: canceled", { cause });
+    throw cannot("wait", "canceled", "canceled", { cause });
   });
 }
 

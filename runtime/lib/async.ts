@@ -1,4 +1,4 @@
-import { RuntimeError } from "./errors.ts";
+import { cannot } from "./errors.ts";
 
 /**
  * With `ignoresStalls`, a timeout is counted down in steps of this many milliseconds. If the process stalls,
@@ -126,7 +126,7 @@ export class SingleFlight<T, P> {
     options: Waiter<P> & { signal?: AbortSignal },
   ): Promise<T> {
     const canceled = () =>
-      new RuntimeError("canceled", `Cannot wait for "${key}": canceled`, { cause: options.signal?.reason });
+      cannot(`wait for "${key}"`, "canceled", "canceled", { cause: options.signal?.reason });
     if (options.signal?.aborted) throw canceled();
     // Callers with the same key share one operation. If that operation is being aborted, wait until it has
     // ended, and then start a new one.

@@ -1,4 +1,4 @@
-import { RuntimeError } from "./errors.ts";
+import { cannot } from "./errors.ts";
 import { BoundedQueue } from "./bounded_queue.ts";
 
 /**
@@ -29,7 +29,7 @@ export class Channel<T> extends BoundedQueue<T> {
       return true;
     }
     this.discard(
-      new RuntimeError("exhausted", `Cannot follow ${this.#what}: the reader fell too far behind`),
+      cannot(`follow ${this.#what}`, "exhausted", "the reader fell too far behind"),
     );
     return false;
   }
@@ -74,10 +74,8 @@ export class EventFanout<T> {
    */
   watch(signal: AbortSignal): AsyncGenerator<T> {
     if (this.#readers.size >= MAX_EVENT_READERS) {
-      throw new RuntimeError(
-        "exhausted",
-        `Cannot watch events: ${MAX_EVENT_READERS} clients are already watching, which is the limit`,
-      );
+      const reason = `${MAX_EVENT_READERS} clients are already watching, which is the limit`;
+      throw cannot("watch events", "exhausted", reason);
     }
     const reader = new Channel<T>("events");
     if (!signal.aborted) this.#readers.add(reader);

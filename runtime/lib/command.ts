@@ -1,5 +1,5 @@
 import { AbortScope, allDone, sleep } from "./async.ts";
-import { reasonOf, RuntimeError } from "./errors.ts";
+import { cannot, reasonOf, RuntimeError } from "./errors.ts";
 import { whileProgressing } from "./progress.ts";
 import { directoryForChild } from "./processes.ts";
 
@@ -75,7 +75,7 @@ export interface CommandResult {
  */
 export class OutputTooLong extends RuntimeError {
   constructor(program: string, maxBytes: number) {
-    super("failed", { action: `run "${program}"`, reason: `it has printed more than ${maxBytes} bytes` });
+    super("failed", `it has printed more than ${maxBytes} bytes`, { action: `run "${program}"` });
   }
 }
 
@@ -105,9 +105,7 @@ export const runCommand: RunCommand = async (request) => {
       stderr: "piped",
     }).spawn();
   } catch (error) {
-    throw new RuntimeError("precondition", { action: `run "${program}"`, reason: reasonOf(error) }, {
-      cause: error,
-    });
+    throw cannot(`run "${program}"`, "precondition", reasonOf(error), { cause: error });
   }
   const kill = () => killChild(child);
   scope.signal.addEventListener("abort", kill, { once: true });
@@ -123,12 +121,7 @@ export const runCommand: RunCommand = async (request) => {
       request.onWritten && reportWritten(child, request.onWritten),
     ]);
     if (request.signal?.aborted) throw canceled(program, request.signal);
-    if (scope.signal.aborted) {
-      throw new RuntimeError("timeout", {
-        action: `run "${program}"`,
-        reason: `timed out after ${timeoutMs} ms`,
-      });
-    }
+    if (scope.signal.aborted) throw cannot(`run "${program}"`, "timeout", `timed out after ${timeoutMs} ms`);
     return { code: status.code, ...status.signal !== null && { signal: status.signal }, stdout, stderr };
   } finally {
     scope.signal.removeEventListener("abort", kill);
@@ -154,7 +147,7 @@ async function awaitUnlessIdle(
   } catch (cause) {
     killChild(child);
     await child.status;
-    throw new RuntimeError("timeout", { action: `run "${program}"`, reason: reasonOf(cause) }, { cause });
+    throw cannot(`run "${program}"`, "timeout", reasonOf(cause), { cause });
   }
 }
 
@@ -179,10 +172,14 @@ async function transferredBytes({ pid }: Deno.ChildProcess): Promise<{ read: num
   return { read: Number(read), written: Number(written) };
 }
 
-/** Returns the standard output of a program. If the program has failed, throws `failed` with `prefix` and the reason. */
-export function stdoutOf({ code, stdout, stderr }: CommandResult, prefix: string): string {
+/** Returns the standard output of a program. If it has failed, throws `failed`, naming the given action and program. */
+export function stdoutOf(
+  { code, stdout, stderr }: CommandResult,
+  { action, program }: { action?: string; program?: string },
+): string {
   if (code === 0) return stdout;
-  throw new RuntimeError("failed", `${prefix}: ${stderr.trim() || `exit code ${code}`}`);
+  const reason = stderr.trim() || `exit code ${code}`;
+  throw new RuntimeError("failed", program === undefined ? reason : `${program}: ${reason}`, { action });
 }
 
 /**
@@ -208,9 +205,7 @@ export function helperEnvironment(): { PATH: string } {
 }
 
 function canceled(program: string, signal: AbortSignal): RuntimeError {
-  return new RuntimeError("canceled", { action: `run "${program}"`, reason: "canceled" }, {
-    cause: signal.reason,
-  });
+  return cannot(`run "${program}"`, "canceled", "canceled", { cause: signal.reason });
 }
 
 /**

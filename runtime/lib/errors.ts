@@ -15,11 +15,10 @@ export type RuntimeErrorCode =
   | "canceled"
   | "failed";
 
-/** The parts of the message `Cannot <action>: <reason>`. Without an action, the reason is the whole message. */
-export interface ErrorParts {
-  /** What has failed, such as `move workload "web"`. */
+/** What an error carries besides its code and its reason. */
+export interface RuntimeErrorOptions extends ErrorOptions, Tagged {
+  /** What has failed, such as `move workload "web"`. Without an action, the reason is the whole message. */
   readonly action?: string;
-  readonly reason: string;
   /** The invalid field of a request, such as `health.retries`. */
   readonly field?: string;
   /** The value of that field, as the message quotes it. */
@@ -27,27 +26,45 @@ export interface ErrorParts {
 }
 
 /**
- * An operational error, whose message reads `Cannot <action> "<x>": <reason>`. Give the message in parts if a
- * caller needs one of them, for example to put the reason into its own sentence.
+ * An operational error. Create it with {@linkcode cannot}, or with only a reason if a caller adds the action
+ * that has failed.
  */
-export class RuntimeError extends Error implements ErrorParts, Tagged {
+export class RuntimeError extends Error implements RuntimeErrorOptions {
   override readonly name = "RuntimeError";
   declare readonly tag?: ErrorTag;
   declare readonly nodes?: readonly string[];
   declare readonly action?: string;
-  declare readonly reason: string;
   declare readonly field?: string;
   declare readonly value?: string;
 
-  constructor(readonly code: RuntimeErrorCode, text: ErrorParts | string, options?: ErrorOptions & Tagged) {
-    const { action, reason, field, value }: ErrorParts = typeof text === "string" ? { reason: text } : text;
+  constructor(readonly code: RuntimeErrorCode, readonly reason: string, options: RuntimeErrorOptions = {}) {
+    const { action, field, value, tag, nodes } = options;
     super(action === undefined ? reason : `Cannot ${action}: ${reason}`, options);
-    this.reason = reason;
     if (action !== undefined) this.action = action;
     if (field !== undefined) Object.assign(this, { field, value });
-    if (options?.tag !== undefined) this.tag = options.tag;
-    if (options?.nodes !== undefined) this.nodes = options.nodes;
+    if (tag !== undefined) this.tag = tag;
+    if (nodes !== undefined) this.nodes = nodes;
   }
+}
+
+/** Returns the error `Cannot <action>: <reason>`. */
+export function cannot(
+  action: string,
+  code: RuntimeErrorCode,
+  reason: string,
+  options?: RuntimeErrorOptions,
+): RuntimeError {
+  return new RuntimeError(code, reason, { ...options, action });
+}
+
+/** Returns an error that is caused by `error`, and has its action and message. A `suffix` continues the message. */
+export function wrapError(
+  error: unknown,
+  code: RuntimeErrorCode,
+  { suffix = "", ...options }: ErrorOptions & Tagged & { suffix?: string } = {},
+): RuntimeError {
+  const action = error instanceof RuntimeError ? error.action : undefined;
+  return new RuntimeError(code, bareReason(error) + suffix, { action, cause: error, ...options });
 }
 
 /** Returns the message of an error, or the text of another thrown value. */
@@ -88,7 +105,7 @@ export function isDiskFull(error: unknown): boolean {
 
 /** Returns the error for an `action`, such as `deploy`, that needs space on a full disk. */
 export function diskFull(action: string): RuntimeError {
-  return new RuntimeError("exhausted", { action, reason: DISK_FULL });
+  return cannot(action, "exhausted", DISK_FULL);
 }
 
 /**

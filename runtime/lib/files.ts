@@ -2,7 +2,7 @@ import { Buffer } from "node:buffer";
 import { dirname, resolve } from "node:path";
 import { allDone } from "./async.ts";
 import { OutputTooLong, runCommand } from "./command.ts";
-import { reasonOf, RuntimeError } from "./errors.ts";
+import { cannot, reasonOf } from "./errors.ts";
 import { Semaphore } from "./locks.ts";
 import { writeAll } from "./streams.ts";
 
@@ -117,7 +117,7 @@ export async function syncTree(dir: string, signal?: AbortSignal): Promise<void>
     }));
   } catch (cause) {
     signal?.throwIfAborted();
-    throw new RuntimeError("failed", { action: `sync "${dir}"`, reason: reasonOf(cause) }, { cause });
+    throw cannot(`sync "${dir}"`, "failed", reasonOf(cause), { cause });
   }
 }
 
@@ -125,9 +125,7 @@ export async function syncTree(dir: string, signal?: AbortSignal): Promise<void>
 export async function syncFileSystem(path?: string, signal?: AbortSignal): Promise<void> {
   const args = path === undefined ? [] : ["--file-system", "--", path];
   const { code, stderr } = await runCommand({ program: "sync", args, timeoutMs: Infinity, signal });
-  if (code !== 0) {
-    throw new RuntimeError("failed", { action: `sync "${path ?? "/"}"`, reason: stderr.trim() });
-  }
+  if (code !== 0) throw cannot(`sync "${path ?? "/"}"`, "failed", stderr.trim());
 }
 
 /**
@@ -165,7 +163,7 @@ export async function allocateFile(path: string, bytes: number): Promise<boolean
   const { code, stderr } = await runCommand({ program: "fallocate", args, timeoutMs: ALLOCATE_TIMEOUT_MS });
   if (code === 0) return true;
   if (/not supported|unsupported/i.test(stderr)) return false;
-  throw new RuntimeError("failed", `Cannot allocate "${path}": ${stderr.trim()}`);
+  throw cannot(`allocate "${path}"`, "failed", stderr.trim());
 }
 
 /** Reports whether a path leads to a file or directory. Throws if that cannot be determined, for example without permission. */

@@ -3,7 +3,7 @@
  * of a single caller. If you need none of these, use the `Mutex` of `async-mutex`.
  */
 
-import { RuntimeError } from "./errors.ts";
+import { cannot } from "./errors.ts";
 
 /** Keys recorded by {@linkcode KeyedLock.watch}. Disposal stops the recording. */
 export interface BusyKeys extends Disposable {
@@ -46,10 +46,7 @@ export class KeyedLock {
   ): Promise<T> {
     const queue = this.#queues.get(key) ?? { tail: Promise.resolve(), length: 0, visible: 0 };
     if (queue.length >= this.#maxPerKey) {
-      throw new RuntimeError(
-        "exhausted",
-        `Cannot queue work for "${key}": ${queue.length} operations are already waiting`,
-      );
+      throw cannot(`queue work for "${key}"`, "exhausted", `${queue.length} operations are already waiting`);
     }
     const { promise: done, resolve: release } = Promise.withResolvers<void>();
     const before = queue.tail;
@@ -82,8 +79,7 @@ export class KeyedLock {
 async function settledOrAborted(before: Promise<void>, key: string, signal?: AbortSignal): Promise<void> {
   if (signal === undefined) return await before;
   const { promise: aborted, reject } = Promise.withResolvers<never>();
-  const onAbort = () =>
-    reject(new RuntimeError("canceled", `Cannot wait for "${key}": canceled`, { cause: signal.reason }));
+  const onAbort = () => reject(cannot(`wait for "${key}"`, "canceled", "canceled", { cause: signal.reason }));
   if (signal.aborted) onAbort();
   signal.addEventListener("abort", onAbort, { once: true });
   try {
@@ -200,17 +196,12 @@ export class Slots {
    */
   take(holder?: string): Disposable {
     if (this.#used >= this.max) {
-      throw new RuntimeError(
-        "exhausted",
-        `Cannot open more ${this.what}: ${this.max} are open already`,
-      );
+      throw cannot(`open more ${this.what}`, "exhausted", `${this.max} are open already`);
     }
     const held = this.#held.get(holder) ?? 0;
     if (holder !== undefined && held >= HELD_PER_FREE * (this.max - this.#used)) {
-      throw new RuntimeError(
-        "exhausted",
-        `Cannot open more ${this.what}: "${holder}" has ${held} open, and the rest is reserved for other clients`,
-      );
+      const reason = `"${holder}" has ${held} open, and the rest is reserved for other clients`;
+      throw cannot(`open more ${this.what}`, "exhausted", reason);
     }
     this.#count(holder, 1);
     let isHeld = true;

@@ -1,4 +1,4 @@
-import { RuntimeError } from "./errors.ts";
+import { cannot } from "./errors.ts";
 
 /**
  * Names of the environment variables that configure HTTP proxies and their exceptions, in upper and lower
@@ -95,11 +95,9 @@ function parseProxy(name: string, text: string): URL {
   const hasOnlyHost = url !== null && url.hostname !== "" &&
     !`${url.pathname}${url.search}${url.hash}`.includes("@");
   if (hasOnlyHost && SCHEMES.includes(url.protocol)) return new URL("/", url);
-  throw new RuntimeError(
-    "invalid",
-    `Cannot use the proxy in "${name}": it must be http://HOST:PORT or http://USER:PASSWORD@HOST:PORT, ` +
-      "with special characters percent-encoded",
-  );
+  const reason = "it must be http://HOST:PORT or http://USER:PASSWORD@HOST:PORT, " +
+    "with special characters percent-encoded";
+  throw cannot(`use the proxy in "${name}"`, "invalid", reason);
 }
 
 /**

@@ -6,7 +6,7 @@
  */
 import { existsSync } from "node:fs";
 import { type RunCommand, runCommand } from "../lib/command.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { kernelDir, VM_PACKAGES } from "../vm/host.ts";
 
@@ -66,9 +66,7 @@ export async function removablePackages(
     args: ["--simulate", ...INSTALLED_ONLY, "autoremove", DOCKER],
     timeoutMs: SIMULATION_TIMEOUT_MS,
   });
-  if (code !== 0) {
-    throw new RuntimeError("failed", `Cannot ask apt which packages it would remove: ${stderr.trim()}`);
-  }
+  if (code !== 0) throw cannot("ask apt which packages it would remove", "failed", stderr.trim());
   const removed = Array.from(stdout.matchAll(/^(?:Remv|Purg) ([^\s:]+)/gm), ([, name]) => name);
   return marked.filter((name) => removed.includes(name));
 }

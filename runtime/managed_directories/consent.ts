@@ -1,4 +1,4 @@
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { exists, ignoreMissing } from "../lib/files.ts";
 import { isWithin } from "../lib/paths.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
@@ -67,9 +67,7 @@ export class ManagedDirectoryConsent {
         : isVolumeName(volume)
         ? await this.obstacle(path)
         : "the name of its volume is invalid";
-      if (reason !== undefined) {
-        throw new RuntimeError("precondition", `Cannot cover "${path}": ${reason}`);
-      }
+      if (reason !== undefined) throw cannot(`cover "${path}"`, "precondition", reason);
       if (known?.isTaken) continue;
       if (known?.writeBlock !== undefined) await this.#transitions.withdraw(known);
       const oldDirectory = {

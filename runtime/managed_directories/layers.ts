@@ -7,7 +7,7 @@
 
 import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../trees/foreign_trees.ts";
 import { runCommand } from "../lib/command.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { locationOf, MANAGED_DIRECTORY_PREFIX, type ManagedDirectory } from "./store.ts";
 import {
   type HostMount,
@@ -118,5 +118,5 @@ export function openMount({ id, path }: HostMount): ForeignFile {
   const opened = openWithoutLinks(path);
   if (mountId(opened.fd) === id) return opened;
   opened[Symbol.dispose]();
-  throw new RuntimeError("unavailable", `Cannot open the mount at "${path}": another mount has replaced it`);
+  throw cannot(`open the mount at "${path}"`, "unavailable", "another mount has replaced it");
 }

@@ -14,7 +14,7 @@
 import { existsSync, readdirSync } from "node:fs";
 import { basename, dirname } from "node:path";
 import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../trees/foreign_trees.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { retry } from "../lib/retry.ts";
 import { VOLUMES_DIR, VolumeStore } from "../volumes/mod.ts";
 import { type HostMount, mountId, mountsAt, readMountTable } from "../volumes/mount_table.ts";
@@ -194,10 +194,8 @@ export class ManagedMounts {
       );
       return oldDirectories.open(".");
     }
-    throw new RuntimeError(
-      "precondition",
-      `Cannot use "${path}/${OLD_DIRECTORIES}": users other than root may have access to it; rename it`,
-    );
+    const reason = "users other than root may have access to it; rename it";
+    throw cannot(`use "${path}/${OLD_DIRECTORIES}"`, "precondition", reason);
   }
 
   #detach(mount: HostMount): void {
@@ -231,7 +229,7 @@ function closeToWorkloads({ path }: ForeignFile): boolean {
 /** Error for a managed directory whose files are definitely not present in the volume on this node. */
 class AbsentFiles extends RuntimeError {
   constructor(managed: VolumeAtPath, reason: string) {
-    super("precondition", refusal(managed, reason).message);
+    super("precondition", reason, { action: refusal(managed, reason).action });
   }
 }
 
@@ -243,15 +241,11 @@ function ignoreAbsentFiles(error: unknown): undefined {
 
 /** Returns the error for a managed directory that cannot be mounted. */
 export function refusal({ path }: VolumeAtPath, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot mount the managed directory "${path}": ${reason}`);
+  return cannot(`mount the managed directory "${path}"`, "precondition", reason);
 }
 
 function busy(managed: ManagedDirectory, programs: readonly string[]): RuntimeError {
   const who = programs.join(", ") || "a program on this machine";
-  return new RuntimeError(
-    "precondition",
-    `Cannot unmount the managed directory "${
-      locationOf(managed)
-    }": ${who} is still writing there, and those writes would be lost; stop it, and try again`,
-  );
+  const reason = `${who} is still writing there, and those writes would be lost; stop it, and try again`;
+  return cannot(`unmount the managed directory "${locationOf(managed)}"`, "precondition", reason);
 }

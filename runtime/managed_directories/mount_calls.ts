@@ -2,7 +2,7 @@ import { Buffer } from "node:buffer";
 import { constants } from "node:fs";
 import { cString, lastErrno, libc } from "../deno/c_library.ts";
 import type { ForeignFile } from "../trees/foreign_trees.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 
 const [SYS_OPEN_TREE, SYS_MOVE_MOUNT, SYS_MOUNT_SETATTR] = [428n, 429n, 442n];
 const [O_CLOEXEC, AT_REMOVEDIR, MNT_DETACH, ENOENT, EBUSY, EEXIST] = [0o2000000, 0x200, 2, 2, 16, 17];
@@ -179,7 +179,7 @@ export class ManagedMountCalls {
     if (result >= 0) return true;
     const errno = lastErrno();
     if (errno === tolerated) return false;
-    if (errno === ENOSPC) throw new RuntimeError("exhausted", `Cannot ${action}: the disk is full`);
-    throw new RuntimeError("failed", `Cannot ${action}: system error (errno ${errno})`);
+    if (errno === ENOSPC) throw cannot(action, "exhausted", "the disk is full");
+    throw cannot(action, "failed", `system error (errno ${errno})`);
   }
 }

@@ -9,7 +9,7 @@ import { readdir } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { isWithin } from "../lib/paths.ts";
 import { openWithoutLinks } from "../trees/foreign_trees.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { exists, ignoreMissing, removeAll, syncDirectory } from "../lib/files.ts";
 import { mountsAt, readMountTable } from "../volumes/mount_table.ts";
 import { isNameWithTime, OLD_DIRECTORIES } from "../volumes/names.ts";
@@ -47,7 +47,7 @@ export async function findOldDirectories(
  * in use, or contains a mount.
  */
 export async function deleteOldDirectory(path: string, { dataDir }: { dataDir: string }): Promise<void> {
-  const refuse = (reason: string) => new RuntimeError("precondition", `Cannot delete "${path}": ${reason}`);
+  const refuse = (reason: string) => cannot(`delete "${path}"`, "precondition", reason);
   const wrapper = dirname(path);
   if (basename(dirname(wrapper)) !== OLD_DIRECTORIES) throw refuse("it is not an old directory");
   const inner = readMountTable().find((mount) => isWithin(mount.path, wrapper));

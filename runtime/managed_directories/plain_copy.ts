@@ -2,7 +2,7 @@ import { readdir } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { diskLevelOf, formatSize } from "../kernel/disk_level.ts";
 import { type ForeignFile, openRoot } from "../trees/foreign_trees.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 import { exists, isEmptyDirectory, removeAll, syncDirectory } from "../lib/files.ts";
 import { type IdMaps, mountAtPrivatePath } from "../userns/private_mount.ts";
 import { unpackFiles, volumeSize } from "../volumes/file_tools.ts";
@@ -109,10 +109,7 @@ export class PlainCopy implements Disposable {
       const reason = `${formatSize(neededBytes)} are needed on its disk, and ${
         formatSize(free.bytes)
       } are free`;
-      throw new RuntimeError(
-        "exhausted",
-        `Cannot write "${copy.destination.path}": ${reason}; free some space`,
-      );
+      throw cannot(`write "${copy.destination.path}"`, "exhausted", `${reason}; free some space`);
     }
   }
 
@@ -336,6 +333,6 @@ export class PlainCopy implements Disposable {
   }
 
   #refusal(reason: string): RuntimeError {
-    return new RuntimeError("precondition", `Cannot write "${this.destination.path}": ${reason}`);
+    return cannot(`write "${this.destination.path}"`, "precondition", reason);
   }
 }

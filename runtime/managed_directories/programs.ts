@@ -9,7 +9,7 @@ import { isWithin } from "../lib/paths.ts";
 import { type ForeignFile, PathError } from "../trees/foreign_trees.ts";
 import { sleep } from "../lib/async.ts";
 import { eachRecord, runCommand } from "../lib/command.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf } from "../lib/errors.ts";
 import { whileProgressing } from "../lib/progress.ts";
 import { type HostMount, isHidden, mountsAt, parseMountTable } from "../volumes/mount_table.ts";
 import { liveMountsIn } from "./layers.ts";
@@ -192,10 +192,10 @@ async function visitHandles(
     (signal) => runCommand({ program: "sh", args, onStdout, timeoutMs: Infinity, signal }),
     { counter: () => Promise.resolve(count), idleMs: LIST_IDLE_MS },
   ).catch((cause) => {
-    throw new RuntimeError("failed", `Cannot list the open files: ${reasonOf(cause)}`, { cause });
+    throw cannot("list the open files", "failed", reasonOf(cause), { cause });
   });
   if (code === 0 || code === SOME_FAILED) return;
-  throw new RuntimeError("failed", `Cannot list the open files: xargs exited with code ${code}`);
+  throw cannot("list the open files", "failed", `xargs exited with code ${code}`);
 }
 
 /**

@@ -7,7 +7,7 @@
 import { basename, dirname, join } from "node:path";
 import { text } from "node:stream/consumers";
 import { openWithoutLinks } from "../trees/foreign_trees.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { FileHelper } from "../volumes/file_helper.ts";
 import { EXACT_COPY } from "../volumes/rsync.ts";
 import { openedPath } from "../volumes/sandbox.ts";
@@ -28,7 +28,7 @@ export async function evictShells(tree: string): Promise<void> {
     using files = openWithoutLinks(tree);
     if (await renew(tree, [...await heldDirectories(files)]) === 0) return;
   }
-  throw new RuntimeError("unavailable", `Cannot cut programs off from "${tree}": they keep entering it`);
+  throw cannot(`cut programs off from "${tree}"`, "unavailable", "they keep entering it");
 }
 
 /** Moves files back into the directory `tree` if {@linkcode evictShells} crashed while it was moving them. */

@@ -6,7 +6,7 @@
 import { readdir } from "node:fs/promises";
 import { sleep } from "../lib/async.ts";
 import { runCommand, signalProcess } from "../lib/command.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf } from "../lib/errors.ts";
 import { exists } from "../lib/files.ts";
 import { isWithin } from "../lib/paths.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
@@ -126,6 +126,6 @@ ${service}
 
 async function output(program: string, args: readonly string[]): Promise<string> {
   const { code, stdout, stderr } = await runCommand({ program, args, timeoutMs: COMMAND_TIMEOUT_MS });
-  if (code !== 0) throw new RuntimeError("failed", `Cannot run "${program}": ${stderr.trim()}`);
+  if (code !== 0) throw cannot(`run "${program}"`, "failed", stderr.trim());
   return stdout.trim();
 }

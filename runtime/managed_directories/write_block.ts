@@ -14,7 +14,7 @@ import { Buffer } from "node:buffer";
 import { existsSync, lstatSync } from "node:fs";
 import { basename, dirname } from "node:path";
 import { type ForeignFile, openWithoutLinks } from "../trees/foreign_trees.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, removeAll, writeAtomically } from "../lib/files.ts";
 import { retry } from "../lib/retry.ts";
 import { mountsAt, readWriteBlocks } from "../volumes/mount_table.ts";
@@ -263,5 +263,5 @@ export async function requireNoWriters(path: string, { ignoresServices = false }
 }
 
 function refusal(path: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot block writes to "${path}": ${reason}`);
+  return cannot(`block writes to "${path}"`, "precondition", reason);
 }

@@ -1,6 +1,6 @@
 import { diskLevelOf } from "../kernel/disk_level.ts";
 import { AbortScope, Cached, sleep, untilAborted } from "../lib/async.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf, type RuntimeError } from "../lib/errors.ts";
 import { directories, readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
 import type { CopyContext } from "./context.ts";
 import { PeerError, type PrimaryState } from "./contract.ts";
@@ -348,7 +348,7 @@ export class BackEnds {
   }
 
   #failure(reason: string): RuntimeError {
-    return new RuntimeError("failed", `Cannot serve "${this.#image.path}": ${reason}`);
+    return cannot(`serve "${this.#image.path}"`, "failed", reason);
   }
 
   async #removeDaemons(except?: string): Promise<void> {

@@ -1,6 +1,6 @@
 import { untilAborted } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
-import { isDiskFull, RuntimeError } from "../lib/errors.ts";
+import { cannot, isDiskFull } from "../lib/errors.ts";
 import type { Semaphore } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import type { ExportSockets } from "./export_socket.ts";
@@ -80,7 +80,7 @@ export async function run(
   );
   if (code <= maxCode) return;
   const reason = stderr.trim().replace(/\s+/g, " ") || `it exited with code ${code}`;
-  throw new RuntimeError(isDiskFull(reason) ? "exhausted" : "failed", `Cannot run "${program}": ${reason}`);
+  throw cannot(`run "${program}"`, isDiskFull(reason) ? "exhausted" : "failed", reason);
 }
 
 /**
@@ -89,5 +89,5 @@ export async function run(
  */
 export function checkedId(id: string): string {
   if (/^[\w-]{1,64}$/.test(id)) return id;
-  throw new RuntimeError("invalid", `Cannot use copy "${id.slice(0, 64)}": the id is malformed`);
+  throw cannot(`use copy "${id.slice(0, 64)}"`, "invalid", "the id is malformed");
 }

@@ -651,7 +651,7 @@ export interface BlockRange {
 /** Failure of one mirror of a volume. The operation can be retried without that mirror. */
 export class PeerError extends RuntimeError {
   constructor(readonly peerId: string, cause: unknown) {
-    super("unavailable", `Cannot use copy "${peerId}": ${reasonOf(cause)}`, { cause });
+    super("unavailable", reasonOf(cause), { action: `use copy "${peerId}"`, cause });
   }
 }
 

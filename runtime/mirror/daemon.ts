@@ -5,7 +5,7 @@ import { moveToCgroup } from "../containerd/shim_cgroup.ts";
 import { readCounters, readIfThere } from "../kernel/kernel_files.ts";
 import { sleep } from "../lib/async.ts";
 import { helperEnvironment, signalProcess } from "../lib/command.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf } from "../lib/errors.ts";
 import { removeAll } from "../lib/files.ts";
 import type { CopyContext } from "./context.ts";
 import { parseStat } from "../lib/processes.ts";
@@ -159,7 +159,7 @@ export class Daemon {
       await this.#protect(child.pid!);
     } catch (cause) {
       await this.remove();
-      throw new RuntimeError("failed", `Cannot start "${command[0]}": ${reasonOf(cause)}`, { cause });
+      throw cannot(`start "${command[0]}"`, "failed", reasonOf(cause), { cause });
     } finally {
       // Discard the daemon's further error output. Otherwise, unauthenticated connections to the daemon could
       // make a log grow without limit.
@@ -207,7 +207,7 @@ export class Daemon {
   async connect(socket: string): Promise<Deno.UnixConn> {
     const running = await this.process();
     if (running === undefined) {
-      throw new RuntimeError("unavailable", `Cannot reach "${this.dir}": the storage daemon has exited`);
+      throw cannot(`reach "${this.dir}"`, "unavailable", "the storage daemon has exited");
     }
     return await Deno.connect({ transport: "unix", path: `/proc/${running.pid}/cwd/${socket}` });
   }
@@ -227,7 +227,7 @@ export class Daemon {
     await create();
     await Deno.chmod(dir, 0o700);
     if (!(await Deno.lstat(`${this.dir}/${NEW_SOCKET}`)).isSocket) {
-      throw new RuntimeError("failed", `Cannot use "${path}": it is not a socket`);
+      throw cannot(`use "${path}"`, "failed", "it is not a socket");
     }
     await Deno.rename(`${this.dir}/${NEW_SOCKET}`, path);
     await Deno.remove(dir);
@@ -334,7 +334,7 @@ export class Daemon {
   async #until(isDone: () => Promise<boolean>): Promise<void> {
     for (const beganMs = performance.now(); !await isDone(); await sleep(pollPauseMs(beganMs))) {
       if (performance.now() - beganMs > TIMEOUT_MS) {
-        throw new RuntimeError("timeout", `Cannot stop "${this.dir}": its disk hangs`);
+        throw cannot(`stop "${this.dir}"`, "timeout", "its disk hangs");
       }
     }
   }

@@ -14,7 +14,7 @@ import { posix } from "node:path";
 import { cString, lastErrno, libc, libcAsync } from "../deno/c_library.ts";
 import { isWithin, overlap } from "../lib/paths.ts";
 import { type ForeignFile, OPENAT2, openRoot } from "../trees/foreign_trees.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
 import { isPartOfMount } from "../managed_directories/programs.ts";
 import { EXACT_COPY } from "../volumes/rsync.ts";
@@ -142,7 +142,7 @@ export class ExemptDirectories {
     if (fd < 0) {
       const errno = lastErrno();
       if (errno === ESTALE) return undefined;
-      throw new RuntimeError("failed", `Cannot call "open_by_handle_at": error ${errno}`);
+      throw cannot('call "open_by_handle_at"', "failed", `error ${errno}`);
     }
     try {
       const link = `/proc/self/fd/${fd}`;
@@ -189,6 +189,6 @@ async function handleOf({ fd }: ForeignFile): Promise<string> {
   const handle = new Uint8Array(HANDLE_BYTES);
   handle[0] = HANDLE_BYTES - 8;
   const result = await libcAsync.name_to_handle_at(fd, cString(""), handle, new Int32Array(1), AT_EMPTY_PATH);
-  if (result < 0) throw new RuntimeError("failed", 'Cannot call "name_to_handle_at": the kernel has refused');
+  if (result < 0) throw cannot('call "name_to_handle_at"', "failed", "the kernel has refused");
   return handle.toHex();
 }

@@ -1,7 +1,7 @@
 import { open } from "node:fs/promises";
 import { isIP } from "node:net";
 import { Mutex } from "async-mutex";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 import { exists, ignoreMissing, readIfExists, removeAll, syncFile, writeAtomically } from "../lib/files.ts";
 import { LAST_HOST_ID } from "../userns/id_ranges.ts";
 import { rangesOf } from "./resync/block_ranges.ts";
@@ -252,5 +252,5 @@ export class MirrorExport implements Mirror {
 }
 
 function refusal(code: RuntimeError["code"], reason: string): RuntimeError {
-  return new RuntimeError(code, `Cannot mirror to this copy: ${reason}`);
+  return cannot("mirror to this copy", code, reason);
 }

@@ -1,7 +1,7 @@
 import { randomInt } from "node:crypto";
 import { isIPv4 } from "node:net";
 import { cString, lastErrno, libc } from "../deno/c_library.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 import type { ExportAddresses } from "./contract.ts";
 
 const [AF_INET, AF_INET6, SOCK_STREAM, SOCK_CLOEXEC, EADDRINUSE] = [2, 10, 1, 0o2000000, 98];
@@ -70,14 +70,11 @@ export class ExportSockets {
   #bytesOf(host: string): Uint8Array {
     const bytes = new Uint8Array(isIPv4(host) ? 4 : 16);
     if (libc.inet_pton(familyOf(host), cString(host), bytes) === 1) return bytes;
-    throw new RuntimeError("invalid", `Cannot open a mirror's port: "${host}" is not an IP address`);
+    throw cannot("open a mirror's port", "invalid", `"${host}" is not an IP address`);
   }
 
   #failure(call: string): RuntimeError {
-    return new RuntimeError(
-      "failed",
-      `Cannot open a mirror's port: ${call} fails with error ${lastErrno()}`,
-    );
+    return cannot("open a mirror's port", "failed", `${call} fails with error ${lastErrno()}`);
   }
 }
 

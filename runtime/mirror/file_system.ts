@@ -7,7 +7,7 @@ import { hasCapability } from "../lib/processes.ts";
 import { type ForeignFile, openRoot } from "../trees/foreign_trees.ts";
 import { touchAndSync } from "../trees/perl_calls.ts";
 import { sleep, untilAborted } from "../lib/async.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf } from "../lib/errors.ts";
 import { ignoreMissing, readIfExists } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { readMounts } from "../lib/mounts.ts";
@@ -568,10 +568,9 @@ export class FileSystem {
  */
 export async function requireFiles(root: ForeignFile): Promise<void> {
   if ((await root.stat(FILES))?.isDirectory) return;
-  throw new RuntimeError(
-    "precondition",
-    `Cannot mount a mirrored volume: "${FILES}" in its file system is not a directory, so the copy is damaged or forged; restore a backup`,
-  );
+  const reason =
+    `"${FILES}" in its file system is not a directory, so the copy is damaged or forged; restore a backup`;
+  throw cannot("mount a mirrored volume", "precondition", reason);
 }
 
 function dataModeOf(options: readonly string[]): DataMode | undefined {

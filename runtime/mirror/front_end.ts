@@ -1,7 +1,7 @@
 import { refreshSize } from "../trees/perl_calls.ts";
 import { AbortScope, untilAborted } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf } from "../lib/errors.ts";
 import { readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
 import { BACK_END_SOCKET, RECONNECTING_CLIENT } from "./back_end.ts";
@@ -264,10 +264,7 @@ export class FrontEnd {
     };
     const { stdout, stderr } = await untilAborted(runCommand(request), signal);
     if (Number(stdout) === sizeBytes) return;
-    throw new RuntimeError(
-      "unavailable",
-      `Cannot stamp "${this.device}": ${stderr.trim() || "it is still being resized"}`,
-    );
+    throw cannot(`stamp "${this.device}"`, "unavailable", stderr.trim() || "it is still being resized");
   }
 
   /** Returns the size of the volume's block device, in bytes. */

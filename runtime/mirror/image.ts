@@ -5,7 +5,7 @@ import { type FileHandle, open, statfs } from "node:fs/promises";
 import { dirname } from "node:path";
 import { BYTES_PER_INODE, EXT4_FEATURES, formatSize } from "../kernel/disk_level.ts";
 import { allDone, nextTurn } from "../lib/async.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { exists, removeAll, syncDirectory, syncFile } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
 import { endOf, rangesOf } from "./resync/block_ranges.ts";
@@ -121,9 +121,7 @@ export class Image {
    */
   async create({ sizeBytes, isBlank, journalsByInode }: Parameters<BlockCopy["create"]>[0]): Promise<void> {
     checkSize(sizeBytes);
-    if (await exists(this.path)) {
-      throw new RuntimeError("already-exists", `Cannot create "${this.path}": it exists already`);
-    }
+    if (await exists(this.path)) throw cannot(`create "${this.path}"`, "already-exists", "it exists already");
     const draft = `${this.path}.new`;
     try {
       await Deno.writeFile(draft, new Uint8Array(), { mode: 0o600 });
@@ -287,10 +285,8 @@ export class Image {
     { first, data }: { first: number; data: Uint8Array<ArrayBuffer> },
   ): Promise<void> {
     if (await this.#calls.read(file.fd, { data, offset: first * BLOCK_BYTES })) return;
-    throw new RuntimeError(
-      "failed",
-      `Cannot read "${this.path}" from block ${first}: the disk fails, or the file is too short`,
-    );
+    const reason = "the disk fails, or the file is too short";
+    throw cannot(`read "${this.path}" from block ${first}`, "failed", reason);
   }
 
   async #readEnd(): Promise<{ sizeBytes: number; stamp?: Stamp }> {
@@ -333,12 +329,10 @@ export function checkSize(sizeBytes: number): void {
   if (
     sizeBytes >= MIN_COPY_BYTES && sizeBytes <= MAX_COPY_BYTES + TRAILER_BYTES && sizeBytes % 2 ** 20 === 0
   ) return;
-  throw new RuntimeError(
-    "invalid",
-    `Cannot use size "${sizeBytes}": it must be a multiple of 1 MiB, from ${formatSize(MIN_COPY_BYTES)} to ${
-      formatSize(MAX_COPY_BYTES)
-    }`,
-  );
+  const reason = `it must be a multiple of 1 MiB, from ${formatSize(MIN_COPY_BYTES)} to ${
+    formatSize(MAX_COPY_BYTES)
+  }`;
+  throw cannot(`use size "${sizeBytes}"`, "invalid", reason);
 }
 
 /**

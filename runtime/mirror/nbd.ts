@@ -1,6 +1,6 @@
 import { Buffer } from "node:buffer";
 import { untilAborted } from "../lib/async.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 import { writeAll } from "../lib/streams.ts";
 import { endOf } from "./resync/block_ranges.ts";
 import { BLOCK_BYTES, type BlockRange } from "./contract.ts";
@@ -256,5 +256,5 @@ function counted(text: string): Buffer {
 }
 
 function failure(reason: string): RuntimeError {
-  return new RuntimeError("unavailable", `Cannot query a volume's storage daemon: ${reason}`);
+  return cannot("query a volume's storage daemon", "unavailable", reason);
 }

@@ -1,5 +1,5 @@
 import { sleep } from "../lib/async.ts";
-import { isDiskFull, RuntimeError } from "../lib/errors.ts";
+import { cannot, isDiskFull } from "../lib/errors.ts";
 import type { Monitor } from "./qmp.ts";
 
 const POLL_MS = 5;
@@ -16,10 +16,7 @@ export async function formatOverlay(
   for (;; await sleep(POLL_MS)) {
     const [{ status, error }] = await monitor.execute<{ status: string; error?: string }[]>("query-jobs");
     if (error !== undefined) {
-      throw new RuntimeError(
-        isDiskFull(error) ? "exhausted" : "failed",
-        `Cannot create an overlay: ${error}`,
-      );
+      throw cannot("create an overlay", isDiskFull(error) ? "exhausted" : "failed", error);
     }
     if (status === "concluded") break;
   }

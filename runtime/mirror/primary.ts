@@ -1,7 +1,7 @@
 import { Mutex } from "async-mutex";
 import { type DiskLevel, formatSize } from "../kernel/disk_level.ts";
 import { AbortScope, allDone, Cached, untilAborted } from "../lib/async.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { makeDirectory } from "../lib/files.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import { whileProgressing } from "../lib/progress.ts";
@@ -323,10 +323,7 @@ export class PrimaryStack implements Primary, Disposable {
     const { signal } = this.#calls;
     const formerBytes = await this.#image.capacityBytes();
     if (sizeBytes < formerBytes) {
-      throw new RuntimeError(
-        "invalid",
-        `Cannot shrink a volume: it has ${formatSize(formerBytes)}, and can only grow`,
-      );
+      throw cannot("shrink a volume", "invalid", `it has ${formatSize(formerBytes)}, and can only grow`);
     }
     // Allow no snapshots while the volume grows, because the QEMU filter that implements a snapshot has a
     // fixed size.
@@ -403,11 +400,7 @@ export class PrimaryStack implements Primary, Disposable {
     using watch = this.#backs.watch();
     await this.flush(watch.signal).catch((cause) => {
       if (!watch.signal.aborted) throw cause;
-      throw new RuntimeError(
-        "timeout",
-        `Cannot unmount "${this.#image.path}": ${reasonOf(watch.signal.reason)}`,
-        { cause },
-      );
+      throw cannot(`unmount "${this.#image.path}"`, "timeout", reasonOf(watch.signal.reason), { cause });
     });
     this.#cancelCalls();
     return await this.#change(async (calls) => {
@@ -506,7 +499,7 @@ export class PrimaryStack implements Primary, Disposable {
 
   #cancelCalls(): void {
     this.#calls.abort(
-      new RuntimeError("canceled", `Cannot use "${this.#image.path}": it is being unmounted`),
+      cannot(`use "${this.#image.path}"`, "canceled", "it is being unmounted"),
     );
     this.#calls = new AbortController();
   }
@@ -702,6 +695,6 @@ export class PrimaryStack implements Primary, Disposable {
   }
 
   #refusal(action: string, reason: string): RuntimeError {
-    return new RuntimeError("precondition", `Cannot ${action} "${this.#image.path}": ${reason}`);
+    return cannot(`${action} "${this.#image.path}"`, "precondition", reason);
   }
 }

@@ -1,5 +1,5 @@
 import { AbortScope, sleep, untilAborted } from "../lib/async.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { writeAll } from "../lib/streams.ts";
 import type { Daemon, DaemonOption } from "./daemon.ts";
 
@@ -60,7 +60,7 @@ export class Monitor implements Disposable {
       const message = await this.#receive(scope.signal);
       if (message.id !== id) continue; // skip QEMU's greeting and events, which are not the response to this command
       if (message.error === undefined) return message.return;
-      throw new RuntimeError("failed", `Cannot run "${command}": ${message.error.desc}`);
+      throw cannot(`run "${command}"`, "failed", message.error.desc);
     }
   }
 
@@ -95,9 +95,7 @@ export class Monitor implements Disposable {
     const buffer = new Uint8Array(4_096);
     while (!this.#unread.includes("\n")) {
       const length = await this.#connection.read(buffer);
-      if (length === null) {
-        throw new RuntimeError("unavailable", "Cannot reach a volume's storage daemon: it has exited");
-      }
+      if (length === null) throw cannot("reach a volume's storage daemon", "unavailable", "it has exited");
       this.#unread += new TextDecoder().decode(buffer.subarray(0, length));
     }
     const [line] = this.#unread.split("\n", 1);

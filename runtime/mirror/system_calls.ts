@@ -1,6 +1,6 @@
 import { constants } from "node:fs";
 import { cString, lastErrno, libc, libcAsync } from "../deno/c_library.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 
 const [F_SETFL, F_SETOWN, F_SETSIG, O_ASYNC, SIGSTOP] = [4, 8, 10, 0o20000, 19];
 const [SEEK_DATA, ENXIO, PUNCH_HOLE_KEEP_SIZE, PR_SET_IO_FLUSHER] = [3, 6, 3, 57];
@@ -117,9 +117,7 @@ export class SystemCalls {
   /** Writes to a file on another thread. Deno's `node:fs` would write on the main thread. */
   async write(fd: number, data: Uint8Array<ArrayBuffer>): Promise<void> {
     const written = await libcAsync.write(fd, data, BigInt(data.length));
-    if (written < data.length) {
-      throw new RuntimeError("failed", 'Cannot call "write": the disk is full or fails');
-    }
+    if (written < data.length) throw cannot('call "write"', "failed", "the disk is full or fails");
   }
 
   /** Deletes a loop device through /dev/loop-control, which `fd` has open. Does nothing if the device is in use or gone. */
@@ -129,6 +127,6 @@ export class SystemCalls {
 
   #check(call: string, result: number): number {
     if (result >= 0) return result;
-    throw new RuntimeError("failed", `Cannot call "${call}": error ${lastErrno()}`);
+    throw cannot(`call "${call}"`, "failed", `error ${lastErrno()}`);
   }
 }

@@ -1,7 +1,7 @@
 import type { NetworkRules } from "../contract/network_rules.ts";
 import { allDone, untilAborted } from "../lib/async.ts";
 import type { RunCommand } from "../lib/command.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { Semaphore } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import { isFilteredRange } from "../userns/id_ranges.ts";
@@ -217,7 +217,7 @@ export class Attachments implements Network {
     await this.#change(id, async () => {
       const record = await this.#state.records.read(id);
       if (!record?.complete || !record.result || !this.#state.netns.isUsable(id)) {
-        throw new RuntimeError("not-found", `Cannot check network of "${id}": it has none`);
+        throw cannot(`check network of "${id}"`, "not-found", "it has none");
       }
       const netnsPath = this.#state.netns.path(id);
       const call = this.#caller({ cniId: record.cniId ?? id, netnsPath, signal });
@@ -227,10 +227,7 @@ export class Attachments implements Network {
         this.#state.isolation.isIntact(await this.#state.records.links(), signal)
       );
       if (!isIntact) {
-        throw new RuntimeError(
-          "failed",
-          `Cannot check network of "${id}": the isolation rules are not in place`,
-        );
+        throw cannot(`check network of "${id}"`, "failed", "the isolation rules are not in place");
       }
     });
   }
@@ -352,10 +349,7 @@ export class Attachments implements Network {
     const result = withInterfaces(await this.#lease({ cniId: id, netnsPath, signal }), netnsPath);
     const link = vethLink(result);
     if (link === undefined) {
-      throw new RuntimeError(
-        "failed",
-        `Cannot attach network of "${id}": CNI plugin ${this.#plugin.type} gave no address`,
-      );
+      throw cannot(`attach network of "${id}"`, "failed", `CNI plugin ${this.#plugin.type} gave no address`);
     }
     const container = this.#container(record, link);
     try {
@@ -388,7 +382,7 @@ export class Attachments implements Network {
     const record = await this.#state.records.read(id);
     if (record?.isLoopbackOnly) return;
     if (record === undefined || isolatedContainer(record) === undefined) {
-      throw new RuntimeError("not-found", `Cannot set network rules of "${id}": it has no network`);
+      throw cannot(`set network rules of "${id}"`, "not-found", "it has no network");
     }
     if (JSON.stringify(record.rules) === JSON.stringify(rules)) return;
     await this.#addContainer({ ...record, rules });
@@ -513,5 +507,5 @@ function isValidId(id: string): boolean {
 /** Throws `invalid` unless {@linkcode isValidId} accepts the id. */
 function checkId(id: string): void {
   if (isValidId(id)) return;
-  throw new RuntimeError("invalid", `Cannot use network id "${id.slice(0, 64)}": it is not a plain name`);
+  throw cannot(`use network id "${id.slice(0, 64)}"`, "invalid", "it is not a plain name");
 }

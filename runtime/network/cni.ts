@@ -1,5 +1,5 @@
 import type { RunCommand } from "../lib/command.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { CONTAINER_INTERFACE, newVethName } from "./interface_names.ts";
 import { type AddressRange, addressRanges } from "./freed_addresses.ts";
 import type { Subnet } from "./subnet.ts";
@@ -84,12 +84,10 @@ export class CniDriver {
         }
       }
     }
-    throw new RuntimeError(
-      "precondition",
-      `Cannot find CNI plugin "${type}": it is not in ${
-        this.options.cniPath.join(", ") || "an empty CNI path"
-      }; install the package containernetworking-plugins`,
-    );
+    const reason = `it is not in ${
+      this.options.cniPath.join(", ") || "an empty CNI path"
+    }; install the package containernetworking-plugins`;
+    throw cannot(`find CNI plugin "${type}"`, "precondition", reason);
   }
 
   /** Throws `precondition` with the remedy unless a plugin is installed and supports {@linkcode CNI_VERSION}. */
@@ -114,7 +112,7 @@ export class CniDriver {
     const { verb, plugin, containerId } = call;
     const path = this.find(plugin.type);
     if (call.signal?.aborted) {
-      throw new RuntimeError("canceled", `Cannot ${verb} network of "${containerId}": canceled`, {
+      throw cannot(`${verb} network of "${containerId}"`, "canceled", "canceled", {
         cause: call.signal.reason,
       });
     }
@@ -147,11 +145,11 @@ function pluginError(call: CniCall, output: string): RuntimeError {
   } catch (error) {
     if (!(error instanceof SyntaxError)) throw error;
   }
-  const message =
-    `Cannot ${call.verb} network of "${call.containerId}": CNI plugin ${call.plugin.type}: ${reason}`;
+  const action = `${call.verb} network of "${call.containerId}"`;
+  const text = `CNI plugin ${call.plugin.type}: ${reason}`;
   return /no IP addresses available/.test(reason)
-    ? new NoAddressError("exhausted", message)
-    : new RuntimeError("failed", message);
+    ? new NoAddressError("exhausted", text, { action })
+    : cannot(action, "failed", text);
 }
 
 const MAX_REASON_LENGTH = 2000;

@@ -145,7 +145,7 @@ export class Forwarding {
       timeoutMs: TIMEOUT_MS,
       maxOutputBytes: MAX_LISTING_BYTES,
     });
-    return stdoutOf(result, `Cannot let containers through ${this.#program}`);
+    return stdoutOf(result, { action: `let containers through ${this.#program}` });
   }
 }
 

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import type { VethLink } from "./cni.ts";
 import type { RunCommand } from "../lib/command.ts";
 import { ALLOW_RESOLVER_ROUTE, resolverRoute } from "./docker_resolver.ts";
@@ -281,10 +281,7 @@ export class VethLinks {
     });
     if (code === 0) return stdout;
     if (mayBeMissing && NO_DEVICE.test(stderr)) return "";
-    throw new RuntimeError(
-      "failed",
-      `Cannot ${action}: ${stderr.trim().split("\n")[0] || `exit code ${code}`}`,
-    );
+    throw cannot(action, "failed", stderr.trim().split("\n")[0] || `exit code ${code}`);
   }
 }
 

@@ -1,5 +1,5 @@
 import { lastErrno, libc } from "../deno/c_library.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 
 const AF_NETLINK = 16;
 const SOCK_RAW = 3;
@@ -42,7 +42,7 @@ export class NetlinkSocket implements Disposable {
     if (this.#socket >= 0 && bind(this.#socket, address, address.length) === 0) return;
     const errno = lastErrno();
     this[Symbol.dispose]();
-    throw new RuntimeError("precondition", `Cannot watch ${subject}: netlink fails with error ${errno}`);
+    throw cannot(`watch ${subject}`, "precondition", `netlink fails with error ${errno}`);
   }
 
   /** Reports whether any message since the last call matches the predicate `matters`. Also returns true if messages were lost. */

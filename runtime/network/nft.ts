@@ -1,4 +1,4 @@
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 import type { CommandRequest, CommandResult, RunCommand } from "../lib/command.ts";
 
 const NFT_TIMEOUT_MS = 30_000;
@@ -83,6 +83,6 @@ export class Nft {
   }
 
   #error(action: string, reason: string): RuntimeError {
-    return new RuntimeError("failed", `Cannot ${action} nft table "${this.options.table}": ${reason}`);
+    return cannot(`${action} nft table "${this.options.table}"`, "failed", reason);
   }
 }

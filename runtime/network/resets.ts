@@ -2,7 +2,7 @@ import { BlockList, isIPv4 } from "node:net";
 import { lastErrno, libc } from "../deno/c_library.ts";
 import { sleep } from "../lib/async.ts";
 import type { RunCommand } from "../lib/command.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { ipv4Bytes } from "../lib/ipv4.ts";
 import { conntrack } from "./forwarding.ts";
 import type { Chain, Table } from "./tables.ts";
@@ -124,12 +124,7 @@ function send(ends: readonly Tuple[], flags: number): void {
   using stack = new DisposableStack();
   const { socket, setsockopt, sendto, close } = libc;
   const raw = socket(AF_INET, SOCK_RAW | SOCK_CLOEXEC, IPPROTO_RAW);
-  if (raw < 0) {
-    throw new RuntimeError(
-      "failed",
-      `Cannot reset connections: a raw socket fails with error ${lastErrno()}`,
-    );
-  }
+  if (raw < 0) throw cannot("reset connections", "failed", `a raw socket fails with error ${lastErrno()}`);
   stack.defer(() => close(raw));
   setsockopt(raw, SOL_SOCKET, SO_MARK, Uint32Array.of(PROBE_MARK), 4);
   for (const end of ends) {

@@ -1,6 +1,6 @@
 import { existsSync } from "node:fs";
 import type { RunCommand } from "../lib/command.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf } from "../lib/errors.ts";
 import { writeAtomically } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { INTERFACE_PREFIX, PORT_LOOP_PREFIX } from "./interface_names.ts";
@@ -106,7 +106,7 @@ export class Routing {
     try {
       return JSON.parse(await Deno.readTextFile(this.#file));
     } catch (cause) {
-      throw new RuntimeError("failed", `Cannot read "${this.#file}": ${reasonOf(cause)}`, { cause });
+      throw cannot(`read "${this.#file}"`, "failed", reasonOf(cause), { cause });
     }
   }
 
@@ -118,9 +118,7 @@ export class Routing {
       timeoutMs: TIMEOUT_MS,
       maxOutputBytes: MAX_LISTING_BYTES,
     });
-    if (code !== 0) {
-      throw new RuntimeError("failed", `Cannot list the settings of interfaces: ${stderr.trim()}`);
-    }
+    if (code !== 0) throw cannot("list the settings of interfaces", "failed", stderr.trim());
     const all: { interface: string; forwarding: boolean }[] = JSON.parse(stdout);
     const named = (isOn: boolean) =>
       all.filter(({ forwarding }) => forwarding === isOn).map((one) => one.interface);

@@ -1,5 +1,5 @@
 import { networkOf, prefixOf } from "../lib/cidr.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { ipv4Number, ipv4Text, networkSize } from "../lib/ipv4.ts";
 
 /**
@@ -64,7 +64,7 @@ export function addressCount(cidrs: readonly string[]): number {
  */
 export function parseSubnet(text: string): Subnet {
   const refuse = (reason: string): never => {
-    throw new RuntimeError("invalid", `Cannot use subnet "${text.slice(0, 64)}": ${reason}`);
+    throw cannot(`use subnet "${text.slice(0, 64)}"`, "invalid", reason);
   };
   const match = /^((\d{1,3})\.(\d{1,3})\.\d{1,3}\.\d{1,3})\/(\d{1,2})$/.exec(text);
   if (match === null) return refuse("it is not an IPv4 network such as 192.168.127.0/24");
@@ -86,8 +86,5 @@ export function parseSubnet(text: string): Subnet {
 export function parseVirtualNetwork(text: string): string {
   const { cidr } = parseSubnet(text);
   if (cidr.endsWith(`/${VIRTUAL_PREFIX}`)) return cidr;
-  throw new RuntimeError(
-    "invalid",
-    `Cannot use "${cidr}" for virtual addresses: it is not a /${VIRTUAL_PREFIX} network`,
-  );
+  throw cannot(`use "${cidr}" for virtual addresses`, "invalid", `it is not a /${VIRTUAL_PREFIX} network`);
 }

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { type RunCommand, runCommand } from "../lib/command.ts";
 
 /** Name of the containers' AppArmor profile. */
@@ -78,10 +78,7 @@ export class AppArmor {
     const isLoaded = loaded.some((line) => line.startsWith(`${name} (`));
     if (isLoaded && (wanted !== undefined || this.#hasLoaded)) return name;
     if (wanted !== undefined) {
-      throw new RuntimeError(
-        "precondition",
-        `Cannot use AppArmor profile "${wanted}": this node has not loaded it`,
-      );
+      throw cannot(`use AppArmor profile "${wanted}"`, "precondition", "this node has not loaded it");
     }
     if (!isEnabled) return undefined;
     try {
@@ -93,10 +90,7 @@ export class AppArmor {
       });
       this.#hasLoaded = code === 0;
       if (code === 0) return PROFILE_NAME;
-      throw new RuntimeError(
-        "failed",
-        `Cannot load AppArmor profile "${PROFILE_NAME}": ${stderr.trim() || `exit code ${code}`}`,
-      );
+      throw cannot(`load AppArmor profile "${PROFILE_NAME}"`, "failed", stderr.trim() || `exit code ${code}`);
     } catch (error) {
       const lacksParser = error instanceof RuntimeError && error.code === "precondition";
       if (!lacksParser) throw error;
@@ -124,7 +118,7 @@ export class AppArmor {
     });
     if (code === 0) return;
     const reason = stderr.trim() || `exit code ${code}`;
-    throw new RuntimeError("failed", `Cannot unload AppArmor profile "${PROFILE_NAME}": ${reason}`);
+    throw cannot(`unload AppArmor profile "${PROFILE_NAME}"`, "failed", reason);
   }
 }
 

@@ -1,5 +1,5 @@
 import type { DeviceRequest } from "../engine.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf } from "../lib/errors.ts";
 import { decodeText } from "../lib/text_files/decode.ts";
 import type { SpecHook, SpecMount } from "./spec.ts";
 
@@ -62,11 +62,8 @@ export async function cdiChanges(names: readonly string[], dirs = CDI_DIRS): Pro
       each.kind === kind && each.devices?.some((one) => one.name === device)
     );
     if (spec === undefined) {
-      throw new RuntimeError(
-        "precondition",
-        `Cannot use device "${name}": this node has no such CDI device`,
-        { tag: "host-access" },
-      );
+      const reason = "this node has no such CDI device";
+      throw cannot(`use device "${name}"`, "precondition", reason, { tag: "host-access" });
     }
     // The edits at the top level of a CDI specification are applied only once, even if several of its devices
     // are requested.
@@ -134,9 +131,7 @@ async function readSpec(path: string): Promise<CdiSpec> {
     const { parseYaml } = await import("./yaml.ts");
     return parseYaml(decodeText(await Deno.readFile(path)), coerce, { merge: true }) ?? {};
   } catch (error) {
-    throw new RuntimeError("failed", `Cannot read CDI specification "${path}": ${reasonOf(error)}`, {
-      cause: error,
-    });
+    throw cannot(`read CDI specification "${path}"`, "failed", reasonOf(error), { cause: error });
   }
 }
 

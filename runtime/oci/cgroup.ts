@@ -1,4 +1,4 @@
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { exists, readIfExists } from "../lib/files.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
 
@@ -108,8 +108,5 @@ export async function blockDeviceOf(path: string): Promise<BlockDevice> {
   const disk = await readIfExists(`${dir}/partition`) === undefined ? dir : `${dir}/..`;
   const [, diskMajor, diskMinor] = /^(\d+):(\d+)/.exec(await readIfExists(`${disk}/dev`) ?? "") ?? [];
   if (diskMajor !== undefined) return { major: Number(diskMajor), minor: Number(diskMinor) };
-  throw new RuntimeError(
-    "precondition",
-    `Cannot limit I/O in "${path}": its file system is not on a single disk`,
-  );
+  throw cannot(`limit I/O in "${path}"`, "precondition", "its file system is not on a single disk");
 }

@@ -1,7 +1,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { posix } from "node:path";
 import type { DeviceRequest } from "../engine.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { cdiChanges, isCdiName } from "./cdi.ts";
 import {
@@ -164,7 +164,5 @@ async function statDevice(path: string): Promise<Deno.FileInfo> {
 }
 
 function refusal(path: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot use device "${path.slice(0, 256)}": ${reason}`, {
-    tag: "host-access",
-  });
+  return cannot(`use device "${path.slice(0, 256)}"`, "precondition", reason, { tag: "host-access" });
 }

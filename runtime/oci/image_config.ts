@@ -1,5 +1,5 @@
 import type { ProcessOptions } from "../contract/container_options.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 import { isObject } from "../lib/json.ts";
 
 /** Process settings in an image configuration. */
@@ -62,5 +62,5 @@ function entrypointOf(given: readonly string[]): readonly string[] {
 }
 
 function invalid(image: string, reason: string): RuntimeError {
-  return new RuntimeError("invalid", `Cannot use configuration of image "${image}": ${reason}`);
+  return cannot(`use configuration of image "${image}"`, "invalid", reason);
 }

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import type { ForeignFile } from "../trees/foreign_trees.ts";
 import type { LayerFiles } from "./layer_files.ts";
 
@@ -58,7 +58,7 @@ async function walk(
   const walked: (readonly Directory[])[] = [layers.map((layer) => ({ layer, path: "" }))];
   for (let components = 0; pending.length > 0; components++) {
     if (components === MAX_COMPONENTS) {
-      throw new RuntimeError("invalid", `Cannot read "${path}" of the image: too many symbolic links`);
+      throw cannot(`read "${path}" of the image`, "invalid", "too many symbolic links");
     }
     const name = pending.pop() as string;
     if (name === "..") {
@@ -135,10 +135,7 @@ async function readBounded(file: ForeignFile, path: string): Promise<string> {
   using opened = await Deno.open(file.path);
   const { size } = await opened.stat();
   if (size > MAX_FILE_BYTES) {
-    throw new RuntimeError(
-      "invalid",
-      `Cannot read "${path}" of the image: ${size} bytes, over ${MAX_FILE_BYTES}`,
-    );
+    throw cannot(`read "${path}" of the image`, "invalid", `${size} bytes, over ${MAX_FILE_BYTES}`);
   }
   const buffer = new Uint8Array(size);
   let length = 0;

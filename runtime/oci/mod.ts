@@ -7,7 +7,7 @@
 import { isDeepStrictEqual } from "node:util";
 import type { ContainerSpec } from "../engine.ts";
 import { directories, removeAll } from "../lib/files.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { AppArmor } from "./apparmor.ts";
 import { withinBoundingSet } from "./capabilities.ts";
 import { type BlockDevice, blockDeviceOf, type CgroupInfo, readCgroupInfo } from "./cgroup.ts";
@@ -243,16 +243,14 @@ export class HostSpecBuilder {
 
   #checkArchitecture(): Architecture {
     if (this.#architecture === "x86_64" || this.#architecture === "aarch64") return this.#architecture;
-    throw new RuntimeError(
-      "precondition",
-      `Cannot build a spec for "${this.#architecture}": there is no system call filter for it`,
-    );
+    const reason = "there is no system call filter for it";
+    throw cannot(`build a spec for "${this.#architecture}"`, "precondition", reason);
   }
 
   async #cgroup(id: string): Promise<CgroupInfo> {
     const cgroup = this.#cgroupInfo ??= await readCgroupInfo();
     if (cgroup) return cgroup;
-    throw new RuntimeError("precondition", `Cannot build the spec of "${id}": no cgroups are mounted`);
+    throw cannot(`build the spec of "${id}"`, "precondition", "no cgroups are mounted");
   }
 }
 
@@ -263,10 +261,8 @@ export class HostSpecBuilder {
 async function disksOf(mounts: readonly SnapshotMount[]): Promise<BlockDevice[]> {
   const layers = snapshotLayers(mounts);
   if (layers === undefined) {
-    throw new RuntimeError(
-      "precondition",
-      "Cannot limit I/O: containerd's snapshotter does not store layers as directories",
-    );
+    const reason = "containerd's snapshotter does not store layers as directories";
+    throw cannot("limit I/O", "precondition", reason);
   }
   const [top, bottom] = await Promise.all([layers[0], layers.at(-1)!].map(blockDeviceOf));
   return isDeepStrictEqual(top, bottom) ? [top] : [top, bottom];
@@ -301,8 +297,6 @@ async function findInitProgram(): Promise<string> {
     const info = await Deno.stat(path).catch(() => undefined); // the program is not installed
     if (info?.isFile) return path;
   }
-  throw new RuntimeError(
-    "precondition",
-    "Cannot add an init process: this node has neither catatonit nor tini (apt-get install catatonit)",
-  );
+  const reason = "this node has neither catatonit nor tini (apt-get install catatonit)";
+  throw cannot("add an init process", "precondition", reason);
 }

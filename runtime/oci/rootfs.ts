@@ -1,5 +1,5 @@
 import { allDone } from "../lib/async.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { type LayerAccess, readLayeredFile } from "./layered_fs.ts";
 import type { UserFiles } from "./user.ts";
 
@@ -40,13 +40,9 @@ export async function readUserFiles(
   const layers = snapshotLayers(mounts);
   if (layers === undefined) {
     if (!options.isNeeded) return { passwd: "", group: "" };
-    throw new RuntimeError(
-      "precondition",
-      `Cannot read users of the image: snapshots of type "${
-        mounts[0]?.type ?? "none"
-      }" cannot be inspected; ` +
-        "give the user by number",
-    );
+    const reason = `snapshots of type "${mounts[0]?.type ?? "none"}" cannot be inspected; ` +
+      "give the user by number";
+    throw cannot("read users of the image", "precondition", reason);
   }
   const read = (path: string) => readLayeredFile(layers, path, options.layerFiles);
   const [passwd, group] = await allDone([read("/etc/passwd"), read("/etc/group")]);

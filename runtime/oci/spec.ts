@@ -1,6 +1,6 @@
 import type { SecurityOptions, Ulimit } from "../contract/container_options.ts";
 import type { OciOptions } from "../contract/oci_options.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 import type { BlockDevice, CgroupInfo } from "./cgroup.ts";
 import { addedCapabilities, rootCapabilities } from "./capabilities.ts";
 import type { ImageProcess } from "./image_config.ts";
@@ -390,7 +390,7 @@ function argumentBytes(texts: readonly string[]): number {
 }
 
 function invalid(id: string, reason: string): RuntimeError {
-  return new RuntimeError("invalid", `Cannot build the spec of "${id.slice(0, 64)}": ${reason}`);
+  return cannot(`build the spec of "${id.slice(0, 64)}"`, "invalid", reason);
 }
 
 /**

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 
 /** Maximum number of supplementary groups of a user; the kernel permits 65536. */
 export const MAX_GROUPS = 1024;
@@ -61,10 +61,7 @@ export function withGroups(
   const gids = groups.map((text) => {
     const gid = known.find(({ name }) => name === text)?.gid ?? parseId(text);
     if (gid !== undefined) return gid;
-    throw new RuntimeError(
-      "invalid",
-      `Cannot add group "${text}": the image's /etc/group lacks it; give its number`,
-    );
+    throw cannot(`add group "${text}"`, "invalid", "the image's /etc/group lacks it; give its number");
   });
   return { ...user, additionalGids: [...new Set([...user.additionalGids, ...gids])] };
 }
@@ -100,5 +97,5 @@ function parseId(text: string): number | undefined {
 }
 
 function invalid(text: string, reason: string): RuntimeError {
-  return new RuntimeError("invalid", `Cannot use user "${text.slice(0, 64)}": ${reason}`);
+  return cannot(`use user "${text.slice(0, 64)}"`, "invalid", reason);
 }

@@ -729,7 +729,7 @@ const SUCCESS: ExecHandler = () => ({ output: "", exitCode: 0 });
 export function withoutShell(others: ExecHandler = SUCCESS): ExecHandler {
   return (id, options) => {
     if (options.args[0] !== "/bin/sh") return others(id, options);
-    throw new ExecStartError("Cannot exec: executable file not found", EXIT_NOT_FOUND);
+    throw new ExecStartError("executable file not found", EXIT_NOT_FOUND, { action: "exec" });
   };
 }
 

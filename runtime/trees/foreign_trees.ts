@@ -12,7 +12,7 @@
 import { open } from "node:fs/promises";
 import { dirname } from "node:path";
 import { cString, lastErrno, libc, libcAsync, transientCString } from "../deno/c_library.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isSameMount, syncDirectory, syncFileSystem } from "../lib/files.ts";
 
 /** Number of the system call openat2(2), which is the same on every architecture. */
@@ -64,7 +64,8 @@ export class PathError extends RuntimeError {
   constructor(path: string, errno: number) {
     super(
       errno === 2 || errno === 20 ? "not-found" : "precondition",
-      { action: `open "${path.slice(0, 256)}"`, reason: REASONS[errno] ?? `system error (errno ${errno})` },
+      REASONS[errno] ?? `system error (errno ${errno})`,
+      { action: `open "${path.slice(0, 256)}"` },
     );
     this.errno = errno;
   }
@@ -205,7 +206,7 @@ class ForeignFile implements Disposable {
 
   #entry(name: string): string {
     if (!/^\.{0,2}$|\//.test(name)) return `${this.path}/${name}`;
-    throw new RuntimeError("invalid", `Cannot use "${name.slice(0, 256)}": it is a path, not a file name`);
+    throw cannot(`use "${name.slice(0, 256)}"`, "invalid", "it is a path, not a file name");
   }
 }
 

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { fnv1a } from "../lib/text.ts";
 
 /** Number of user and group ids in a container: 0 to 65535, as in Docker, Podman and Kubernetes. */
@@ -74,10 +74,7 @@ export class IdRanges {
       const index = first + (hash + step) % size;
       if (!this.#taken.has(index)) return index;
     }
-    throw new RuntimeError(
-      "exhausted",
-      `Cannot assign ids to container "${containerId}": all ${size} ranges are taken`,
-    );
+    throw cannot(`assign ids to container "${containerId}"`, "exhausted", `all ${size} ranges are taken`);
   }
 
   /** Records a range of host user ids that an earlier agent process has assigned to a container. */

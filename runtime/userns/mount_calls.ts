@@ -1,7 +1,7 @@
 import { basename, dirname } from "node:path";
 import { cString, lastErrno, libc, libcAsync } from "../deno/c_library.ts";
 import type { ForeignFile } from "../trees/foreign_trees.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 import type { IdMappedMount } from "./id_mapped_mounts.ts";
 
 /** Numbers of system calls, which are the same on every architecture. */
@@ -350,7 +350,7 @@ export class MountCalls {
   }
 
   #error(action: string, errno = lastErrno()): RuntimeError {
-    return new RuntimeError("failed", `Cannot ${action}: system error (errno ${errno})`);
+    return cannot(action, "failed", `system error (errno ${errno})`);
   }
 }
 

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { IDS_PER_CONTAINER } from "./id_ranges.ts";
 import { ALL_GROUPS } from "../oci/spec.ts";
 import type { SpecUser } from "../oci/user.ts";
@@ -61,11 +61,9 @@ export function checkUserIds(spec: Record<string, unknown>): void {
   const { uid = 0, gid = 0, additionalGids = [] } = (spec as Spec).process?.user ?? {};
   const unknown = [uid, gid, ...additionalGids].find((id) => id >= IDS_PER_CONTAINER);
   if (unknown !== undefined) {
-    throw new RuntimeError(
-      "invalid",
-      `Cannot run the container with id ${unknown}: its user namespace has the ids 0 to ${
-        IDS_PER_CONTAINER - 1
-      }; disable the user namespace (--userns host)`,
-    );
+    const reason = `its user namespace has the ids 0 to ${
+      IDS_PER_CONTAINER - 1
+    }; disable the user namespace (--userns host)`;
+    throw cannot(`run the container with id ${unknown}`, "invalid", reason);
   }
 }

@@ -13,7 +13,7 @@ import { diskLevelOf, type Reclaim } from "../kernel/disk_level.ts";
 import type { ContainerUsage } from "../engine.ts";
 import type { ExecRelay } from "../io/exec.ts";
 import type { ProcessSpec } from "../io/process_spec.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { removeAll } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
 import { commandLine } from "../lib/wording/command_line.ts";
@@ -193,7 +193,7 @@ export class VirtualMachines {
     if (reason === undefined) return;
     const lines = state.console().map((line) => `\n  ${line}`).join("");
     const shown = lines && `. The last lines of its console:${lines}`;
-    throw new RuntimeError("failed", `Cannot start "${id}" in a virtual machine: ${reason}${shown}`);
+    throw cannot(`start "${id}" in a virtual machine`, "failed", `${reason}${shown}`);
   }
 
   /**
@@ -272,7 +272,7 @@ export class VirtualMachines {
       prepare: (execId, { process, endsGroup, healthCheck }) => {
         if (!healthCheck && [...this.#execs.values()].filter((each) => each === id).length >= MAX_VM_EXECS) {
           const reason = `its virtual machine runs ${MAX_VM_EXECS} exec processes already; stop one of them`;
-          throw new RuntimeError("exhausted", `Cannot exec in "${id}": ${reason}`);
+          throw cannot(`exec in "${id}"`, "exhausted", reason);
         }
         if (!healthCheck) this.#execs.set(execId, id);
         state.create(`${execId}.json`, specJson(guestProcess({ ...process, ...overrides })));
@@ -286,7 +286,7 @@ export class VirtualMachines {
           signal,
         });
         await state.removeProcess(execId);
-        if (reason !== undefined) throw new RuntimeError("failed", `Cannot exec in "${id}": ${reason}`);
+        if (reason !== undefined) throw cannot(`exec in "${id}"`, "failed", reason);
       },
       release: (execId) => {
         this.#execs.delete(execId);

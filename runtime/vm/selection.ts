@@ -1,5 +1,5 @@
 import { type Accelerator, VM_PROVIDERS, type VmProvider } from "../contract/runtimes.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 
 /** Name of the runtime that gives a container a virtual machine of its own. */
 export const VM_RUNTIME = "vm";
@@ -135,5 +135,5 @@ export function vmMemory(limitBytes: number): { guestMiB: number; totalBytes: nu
 
 /** Creates the error for a virtual machine with invalid options, or one that this node cannot run. */
 export function vmError(code: "invalid" | "precondition", reason: string): RuntimeError {
-  return new RuntimeError(code, `Cannot use runtime "${VM_RUNTIME}": ${reason}`);
+  return cannot(`use runtime "${VM_RUNTIME}"`, code, reason);
 }

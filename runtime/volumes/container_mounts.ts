@@ -1,7 +1,7 @@
 import { posix } from "node:path";
 import type { ContainerMount, ContainerSpec, CreateOptions } from "../engine.ts";
 import type { RamFile, ShareMount, VolumeMount } from "../contract/container_options.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 import { exists, ignoreMissing, makeDirectory } from "../lib/files.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import type { LayerAccess } from "../oci/layered_fs.ts";
@@ -117,7 +117,7 @@ export class ContainerMounts {
       if (!(await this.#volumes.get(name))?.isMirrored) continue;
       const [outer, inner] = await Promise.all([Deno.stat(dir), Deno.stat(path).catch(ignoreMissing)]);
       if (!inner || inner.dev === outer.dev) {
-        throw new RuntimeError("unavailable", `Cannot read volume "${name}": it is not mounted`);
+        throw cannot(`read volume "${name}"`, "unavailable", "it is not mounted");
       }
     }
   }
@@ -160,9 +160,7 @@ export class ContainerMounts {
     const { container, created } = request;
     let volume = await this.#volumes.get(name);
     if (volume === undefined) {
-      if (!created) {
-        throw new RuntimeError("not-found", `Cannot mount volume "${name}": this node does not have it`);
-      }
+      if (!created) throw cannot(`mount volume "${name}"`, "not-found", "this node does not have it");
       created.add(name);
       volume = { name, createdAtMs: Date.now(), workload: "", target: "" };
       await this.#volumes.put(volume);
@@ -170,10 +168,7 @@ export class ContainerMounts {
     const path = this.#volumes.dataPath(name);
     const isNew = !await exists(path);
     if (isNew && (volume.workload !== "" || volume.isMirrored)) {
-      throw new RuntimeError(
-        "precondition",
-        `Cannot mount volume "${name}": its data is missing at "${path}"`,
-      );
+      throw cannot(`mount volume "${name}"`, "precondition", `its data is missing at "${path}"`);
     }
     await this.#fill(mount, { ...request, isNew });
     const workload = container.name ?? container.hostname;
@@ -302,5 +297,5 @@ export function filesInMemory(
 }
 
 function refusal(id: string, reason: string): RuntimeError {
-  return new RuntimeError("invalid", `Cannot create container "${id}": ${reason}`);
+  return cannot(`create container "${id}"`, "invalid", reason);
 }

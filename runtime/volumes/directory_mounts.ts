@@ -28,7 +28,7 @@ import {
 } from "./mount_table.ts";
 import { backingVolumePart } from "./foreign_managed_mounts.ts";
 import type { ContainerSpec } from "../engine.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 import { applicationByLabels } from "./application_label.ts";
 
 /**
@@ -170,10 +170,8 @@ export class DirectoryMounts {
     const hasFilter = isFiltered || guarded.length > 0;
     if (hasFilter && seccomp === undefined) throw sharingRefusal(obstacle);
     if (hasFilter && isFiltered === false) {
-      throw new RuntimeError(
-        "unavailable",
-        "Cannot start the container: the directories that it mounts have just changed; try again",
-      );
+      const reason = "the directories that it mounts have just changed; try again";
+      throw cannot("start the container", "unavailable", reason);
     }
     const isShared = mounts.some(({ options }) => propagationOf(options) === "rshared");
     return {
@@ -316,9 +314,10 @@ function withPropagation(
 }
 
 function sharingRefusal(blocker: string): RuntimeError {
-  return new RuntimeError(
+  return cannot(
+    "share a network with a workload that writes to directories of the node",
     "precondition",
-    `Cannot share a network with a workload that writes to directories of the node: with ${blocker}, the joining workload could leave setuid files there; ` +
+    `with ${blocker}, the joining workload could leave setuid files there; ` +
       "remove that privilege, or mount those directories read-only",
   );
 }

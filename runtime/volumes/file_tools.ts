@@ -4,7 +4,7 @@ import type { DiskAmount } from "../kernel/disk_level.ts";
 import type { ForeignFile } from "../trees/foreign_trees.ts";
 import { allDone } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { TAR_METADATA_OPTIONS } from "../lib/tar_options.ts";
 import { devicesOf, directorySizes } from "./directory_sizes.ts";
@@ -102,7 +102,7 @@ async function du(
   });
   const total = /(?:^|\0)([0-9]+)\ttotal\0$/.exec(stdout)?.[1];
   if (total !== undefined) return Number(total);
-  throw new RuntimeError("failed", `Cannot measure "${paths[0]}": du exited with code ${code}`);
+  throw cannot(`measure "${paths[0]}"`, "failed", `du exited with code ${code}`);
 }
 
 /** Yields a tar archive of a directory's files. Throws if files change during the operation. */

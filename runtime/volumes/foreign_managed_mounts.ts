@@ -4,7 +4,7 @@
  */
 
 import { posix } from "node:path";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 import { isWithin } from "../lib/paths.ts";
 import { type HostMount, type ManagedMount } from "./mount_table.ts";
 import { volumePart } from "./names.ts";
@@ -16,7 +16,7 @@ import { volumePart } from "./names.ts";
 export function filesUnavailableError({ path }: ManagedMount): RuntimeError {
   const reason =
     'this managed directory is not available on this node now; "hypercore check" shows where its files are';
-  return new RuntimeError("unavailable", `Cannot mount "${path}": ${reason}`);
+  return cannot(`mount "${path}"`, "unavailable", reason);
 }
 
 /**

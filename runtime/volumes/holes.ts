@@ -8,7 +8,7 @@
 import { Buffer } from "node:buffer";
 import { cString, libcAsync } from "../deno/c_library.ts";
 import { type ForeignFile, openRoot } from "../trees/foreign_trees.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf } from "../lib/errors.ts";
 import { FileHelper } from "./file_helper.ts";
 
 /** Minimum size of a file that {@linkcode digHoles} examines, in bytes. */
@@ -41,7 +41,7 @@ export async function digHoles(path: string, signal = new AbortController().sign
     using file = root.open(name);
     await digFile(file, { buffer, signal }).catch((cause) => {
       signal.throwIfAborted();
-      throw new RuntimeError("failed", `Cannot make "${name}" sparse: ${reasonOf(cause)}`, { cause });
+      throw cannot(`make "${name}" sparse`, "failed", reasonOf(cause), { cause });
     });
   }
   await find.end();

@@ -7,7 +7,7 @@
 
 import { readdir } from "node:fs/promises";
 import { allDone } from "../lib/async.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import {
   directories,
   exists,
@@ -103,10 +103,7 @@ export class VolumeStore {
   /** Returns the path of a volume's directory. Throws `invalid` for an invalid name. */
   path(name: string): string {
     if (isVolumeName(name)) return `${this.dir}/${name}`;
-    throw new RuntimeError("invalid", {
-      action: `use volume "${name.slice(0, 64)}"`,
-      reason: VOLUME_NAME_RULE,
-    });
+    throw cannot(`use volume "${name.slice(0, 64)}"`, "invalid", VOLUME_NAME_RULE);
   }
 
   /** Returns all volumes, or reads only the wanted ones. They are ordered by name. */
@@ -152,10 +149,7 @@ export class VolumeStore {
     { isSynced = false } = {},
   ): Promise<void> {
     const path = this.path(volume.name);
-    const refusal = new RuntimeError(
-      "already-exists",
-      { action: `create volume "${volume.name}"`, reason: "it exists already" },
-    );
+    const refusal = cannot(`create volume "${volume.name}"`, "already-exists", "it exists already");
     if (await isDirectory(path)) throw refusal;
     // Build the volume in a temporary directory whose name has the same prefix as removed volumes. If the
     // creation is interrupted, `clean` then deletes the directory.
@@ -178,7 +172,7 @@ export class VolumeStore {
   /** Renames a volume, which must not be mounted. Throws `already-exists`. */
   async rename(name: string, newName: string): Promise<void> {
     if (await isDirectory(this.path(newName))) {
-      throw new RuntimeError("already-exists", `Cannot rename volume "${name}": "${newName}" exists already`);
+      throw cannot(`rename volume "${name}"`, "already-exists", `"${newName}" exists already`);
     }
     await Deno.rename(this.path(name), this.path(newName));
     await syncDirectory(this.dir);

@@ -3,7 +3,7 @@
 import { posix } from "node:path";
 import { allowCommand, type AllowedPath, notAllowed, pathEntry } from "../access/allowlist.ts";
 import type { BindMount } from "../contract/container_options.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf, type RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
 import { isWithin } from "../lib/paths.ts";
 import { isKernelPath, isPublicPath, isSystemPath, MAX_MOUNTS, PUBLIC_PATHS } from "./names.ts";
@@ -204,10 +204,7 @@ export function setuidRefusal(paths: readonly string[], blocker: FilterBlocker):
 
 /** Returns the error for a source that cannot be mounted. */
 export function mountRefusal(source: string, reason: string, cause?: unknown): RuntimeError {
-  return new RuntimeError("precondition", `Cannot mount "${source.slice(0, 256)}": ${reason}`, {
-    cause,
-    tag: "host-access",
-  });
+  return cannot(`mount "${source.slice(0, 256)}"`, "precondition", reason, { cause, tag: "host-access" });
 }
 
 /**

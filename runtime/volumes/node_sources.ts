@@ -1,6 +1,6 @@
 import { isWithin } from "../lib/paths.ts";
 import { type ForeignFile, openWithoutLinks } from "../trees/foreign_trees.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, type RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import { LiveCopy, type LiveCopyOptions, type StagedCopy } from "./live_copy.ts";
 import { DISK_ENTRIES } from "./names.ts";
@@ -66,5 +66,5 @@ export class NodeSources {
 }
 
 function refusal(path: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", { action: `read "${path.slice(0, 256)}"`, reason });
+  return cannot(`read "${path.slice(0, 256)}"`, "precondition", reason);
 }

@@ -2,7 +2,7 @@ import { Buffer } from "node:buffer";
 // @ts-types="@types/tar-stream"
 import { extract } from "tar-stream";
 import type { RamFile } from "../engine.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { directories, ignoreMissing } from "../lib/files.ts";
 import type { SpecMount } from "../oci/spec.ts";
 import { IDS_PER_CONTAINER } from "../userns/id_ranges.ts";
@@ -82,11 +82,9 @@ async function write(path: string, file: RamFile, firstHostId: number | undefine
   const { target, data, mode, isDirectory } = file;
   const unknown = [file.uid, file.gid].find((id) => id >= IDS_PER_CONTAINER);
   if (firstHostId !== undefined && unknown !== undefined) {
-    throw new RuntimeError(
-      "invalid",
-      `Cannot create file "${target}": its owner ${unknown} is not in the container's user namespace, which has the ids ` +
-        `0 to ${IDS_PER_CONTAINER - 1}`,
-    );
+    const reason = `its owner ${unknown} is not in the container's user namespace, which has the ids ` +
+      `0 to ${IDS_PER_CONTAINER - 1}`;
+    throw cannot(`create file "${target}"`, "invalid", reason);
   }
   const [uid, gid] = [file.uid, file.gid].map((id) => (firstHostId ?? 0) + id);
   if (isDirectory) {
@@ -143,7 +141,7 @@ export async function unpackDirectory(
       entry.resume();
     }
   } catch (cause) {
-    throw new RuntimeError("invalid", `Cannot unpack a directory: ${(cause as Error).message}`, { cause });
+    throw cannot("unpack a directory", "invalid", (cause as Error).message, { cause });
   }
 }
 

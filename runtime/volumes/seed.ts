@@ -7,7 +7,7 @@ import type { RamFile } from "../contract/container_options.ts";
 import { sha256Hex } from "../lib/digests.ts";
 import { type ForeignFile, openRoot } from "../trees/foreign_trees.ts";
 import { runCommand } from "../lib/command.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import {
   exists,
   isEmptyDirectory,
@@ -187,7 +187,5 @@ async function copy(
   { source, signal }: SeedOptions,
 ): Promise<void> {
   const { code, stderr } = await runCommand({ ...command, timeoutMs: Infinity, signal });
-  if (code !== 0) {
-    throw new RuntimeError("failed", `Cannot copy "${source}" of the image to a volume: ${stderr.trim()}`);
-  }
+  if (code !== 0) throw cannot(`copy "${source}" of the image to a volume`, "failed", stderr.trim());
 }

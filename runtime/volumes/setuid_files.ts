@@ -20,11 +20,10 @@ export const FILTER_LABEL = "hypercore.setuid-filter";
  */
 export class UnfilteredNetworkError extends RuntimeError {
   constructor(ownerId: string) {
-    super(
-      "precondition",
-      `Cannot join the network of "${ownerId}": that could leave setuid files in the directories that this workload mounts; make them readonly, or ` +
-        "run it as a service without SYS_ADMIN and with the default seccomp profile",
-    );
+    const reason =
+      "that could leave setuid files in the directories that this workload mounts; make them readonly, or " +
+      "run it as a service without SYS_ADMIN and with the default seccomp profile";
+    super("precondition", reason, { action: `join the network of "${ownerId}"` });
   }
 }
 

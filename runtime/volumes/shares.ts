@@ -5,7 +5,7 @@ import type { ContainerSpec, CreateOptions } from "../engine.ts";
 import { mountCommand, UNMOUNT_LAZILY } from "../trees/perl_calls.ts";
 import { AbortScope, untilAborted } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { cannot, reasonOf } from "../lib/errors.ts";
 import { directories, ignoreMissing, readIfExists, removeAll } from "../lib/files.ts";
 import { fnv1a } from "../lib/text.ts";
 import { findLayeredDirectory } from "../oci/layered_fs.ts";
@@ -130,11 +130,8 @@ export class Shares {
       });
       const { code, stderr } = await runCommand({ ...copy, timeoutMs: Infinity, signal });
       if (code === 0) continue;
-      throw new RuntimeError(
-        "failed",
-        `Cannot copy the image's files to the empty share "${share.source}": ${stderr.split("\n")[0]}; ` +
-          'to leave it empty, add the option "nocopy" to the mount',
-      );
+      const reason = `${stderr.split("\n")[0]}; to leave it empty, add the option "nocopy" to the mount`;
+      throw cannot(`copy the image's files to the empty share "${share.source}"`, "failed", reason);
     }
   }
 
@@ -202,7 +199,7 @@ async function mountShare(
     const reason = scope.signal.aborted
       ? `the server has not responded within ${TIMEOUT_MS / 1000} s`
       : reasonOf(cause);
-    throw new RuntimeError("unavailable", `Cannot mount share "${source}": ${reason}`, { cause });
+    throw cannot(`mount share "${source}"`, "unavailable", reason, { cause });
   }
 }
 

@@ -3,7 +3,7 @@ import { getRequestListener } from "@hono/node-server";
 import { Mutex } from "async-mutex";
 import { type Context, Hono, type MiddlewareHandler } from "hono";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { LogEvent } from "../../operations/logs/types.ts";
 import { dockerId } from "../../spec/docker/docker_id.ts";
 import type { Container } from "./containers.ts";
@@ -255,7 +255,7 @@ function isSet(c: Context, name: string): boolean {
 function timeParameter(c: Context, name: string): number | undefined {
   const text = c.req.query(name) || "0";
   const ms = /^-?\d{1,12}(\.\d+)?$/.test(text) ? Math.ceil(Number(text) * 1000) : Date.parse(text);
-  if (Number.isNaN(ms)) throw new RuntimeError("invalid", `Cannot read "${name}": it is not a time`);
+  if (Number.isNaN(ms)) throw cannot(`read "${name}"`, "invalid", "it is not a time");
   return ms > 0 ? ms : undefined;
 }
 
@@ -264,5 +264,5 @@ function jsonLine(value: unknown): Uint8Array {
 }
 
 function denied(reason: string): RuntimeError {
-  return new RuntimeError("denied", `Cannot use Docker's socket: ${reason}`);
+  return cannot("use Docker's socket", "denied", reason);
 }

@@ -1,5 +1,5 @@
 import { RE2JS } from "re2js";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { dockerId } from "../../spec/docker/docker_id.ts";
 import type { Container } from "./containers.ts";
 import type { ContainerEvent } from "./events.ts";
@@ -112,5 +112,5 @@ function hasImage({ request: { imageRef } }: Container, image: string): boolean 
 }
 
 function invalid(reason: string): RuntimeError {
-  return new RuntimeError("invalid", `Cannot apply the filters: ${reason}`);
+  return cannot("apply the filters", "invalid", reason);
 }

@@ -3,7 +3,7 @@
 import { MAX_FILE_BYTES } from "../../../runtime/contract/file_access.ts";
 import { SpentBuffers } from "../../../runtime/deno/spent_buffers.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { isDiskFull, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
+import { cannot, isDiskFull, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { mapError } from "../../../runtime/lib/streams.ts";
 import type { FileCall, SingleFiles } from "../../calls/single_files.ts";
@@ -88,15 +88,16 @@ export async function upload(
   files: Pick<SingleFiles, "put">,
   { call, request }: { call: FileCall; request: Request },
 ): Promise<Response> {
-  const refusal = `Cannot write to "${call.path.slice(0, 256)}"`;
+  const action = `write to "${call.path.slice(0, 256)}"`;
   const length = request.headers.get("content-length");
-  if (length === null) throw new HttpError(411, `${refusal}: send Content-Length, as "curl -T FILE" does`);
+  if (length === null) {
+    throw new HttpError(411, `Cannot ${action}: send Content-Length, as "curl -T FILE" does`);
+  }
   const sizeBytes = Number(length);
   if (sizeBytes > MAX_FILE_BYTES) {
-    throw new HttpError(413, `${refusal}: at most ${MAX_FILE_BYTES} bytes; use "hypercore cp"`);
+    throw new HttpError(413, `Cannot ${action}: at most ${MAX_FILE_BYTES} bytes; use "hypercore cp"`);
   }
-  const left = (cause: unknown) =>
-    new RuntimeError("canceled", `${refusal}: the client disconnected`, { cause });
+  const left = (cause: unknown) => cannot(action, "canceled", "the client disconnected", { cause });
   const stalled = new AbortController();
   const data = watchPauses(mapError(request.body ?? new Blob().stream(), left), () => stalled.abort());
   using scope = new AbortScope([call.signal, stalled.signal]);
@@ -104,7 +105,7 @@ export async function upload(
     await files.put({ ...call, sizeBytes, data, signal: scope.signal });
   } catch (error) {
     if (!stalled.signal.aborted) throw error;
-    throw new HttpError(408, `${refusal}: no data has arrived for ${MAX_UPLOAD_PAUSE_MS / 1000} s`);
+    throw new HttpError(408, `Cannot ${action}: no data has arrived for ${MAX_UPLOAD_PAUSE_MS / 1000} s`);
   }
   return new Response(null, { status: 204 });
 }

@@ -8,7 +8,7 @@ import {
   type UpdateTokenRequest,
 } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { sha256 } from "../../../runtime/lib/digests.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { NO_VERSION, type RecordStore } from "../../cluster/records/records.ts";
 import {
   isExpired,
@@ -110,10 +110,10 @@ export class ApiTokens {
     const rights = validated("create", name, () => parseRights(options));
     const before = this.#read(name)?.token;
     const isTaken = before !== undefined && !isExpired(before, this.#nowMs());
-    if (isTaken) throw new RuntimeError("already-exists", `Cannot create token "${name}": it exists already`);
+    if (isTaken) throw cannot(`create token "${name}"`, "already-exists", "it exists already");
     if (before === undefined && this.#records.list(TOKEN_PREFIX).length >= MAX_API_TOKENS) {
       const reason = `the limit of ${MAX_API_TOKENS} tokens is reached; remove expired and unused ones`;
-      throw new RuntimeError("exhausted", `Cannot create token "${name}": ${reason}`);
+      throw cannot(`create token "${name}"`, "exhausted", reason);
     }
     if (scope !== "" && !options.allowsOverlap) {
       validated("create", name, () => checkOverlap(scope, this.#valid()));
@@ -122,7 +122,7 @@ export class ApiTokens {
         const reason =
           `the purge of "${purged}" has not finished, so the token could read the former owner's data; ` +
           "repeat that purge, or confirm this with --allow-overlap";
-        throw new RuntimeError("precondition", `Cannot create token "${name}": ${reason}`);
+        throw cannot(`create token "${name}"`, "precondition", reason);
       }
     }
     const secret = randomBytes(SECRET_BYTES).toString("base64url");
@@ -147,7 +147,7 @@ export class ApiTokens {
     if (before === undefined || isExpired(before, this.#nowMs())) {
       const isStored = this.#records.table.get(TOKEN_PREFIX + name)?.value !== undefined;
       const reason = before ? "it has expired" : isStored ? "it is quarantined" : "it does not exist";
-      throw new RuntimeError("not-found", `Cannot update token "${name.slice(0, 64)}": ${reason}`);
+      throw cannot(`update token "${name.slice(0, 64)}"`, "not-found", reason);
     }
     const rights = validated("update", name, () =>
       parseRights({
@@ -187,7 +187,7 @@ export class ApiTokens {
   /** Removes a token, even if it is quarantined. Throws `not-found`. */
   async remove(name: string): Promise<void> {
     if (!TOKEN_NAME.test(name) || this.#records.table.get(TOKEN_PREFIX + name)?.value === undefined) {
-      throw new RuntimeError("not-found", `Cannot remove token "${name.slice(0, 64)}": it does not exist`);
+      throw cannot(`remove token "${name.slice(0, 64)}"`, "not-found", "it does not exist");
     }
     await this.#records.remove(TOKEN_PREFIX + name);
   }
@@ -222,7 +222,6 @@ function validated<T>(action: string, name: string, validate: () => T): T {
   try {
     return validate();
   } catch (cause) {
-    const message = `Cannot ${action} token "${name.slice(0, 64)}": ${reasonOf(cause)}`;
-    throw new RuntimeError("invalid", message, { cause });
+    throw cannot(`${action} token "${name.slice(0, 64)}"`, "invalid", reasonOf(cause), { cause });
   }
 }

@@ -1,7 +1,7 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import { SettingsPeerService } from "../../../proto/gen/hypercore/v1/settings_pb.ts";
 import type { TokenLimits, TokenService } from "../../../proto/gen/hypercore/v1/token_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import { TOKEN_PREFIX } from "../../cluster/secrets/token_records.ts";
 import { membersBelow } from "../../cluster/core/upgrades.ts";
@@ -50,7 +50,7 @@ export function tokenService(
       if (!cluster.core.hasMajority) {
         const reason = "this node reaches no majority of the cluster, and could bring back a token that " +
           "the others have removed; use another node, or remove the token and create a new one";
-        throw new RuntimeError("unavailable", `Cannot ${action}: ${reason}`);
+        throw cannot(action, "unavailable", reason);
       }
       const [token, unconfirmedNodes] = await changeEverywhere(name, cluster, () => tokens.update(request));
       return { token, unconfirmedNodes };
@@ -94,7 +94,7 @@ async function changeEverywhere<T>(
   });
   if (lock.kind === "held") {
     const reason = `the token "${lock.holder}" is being changed at the same time; try again`;
-    throw new RuntimeError("unavailable", `Cannot change token "${name.slice(0, 64)}": ${reason}`);
+    throw cannot(`change token "${name.slice(0, 64)}"`, "unavailable", reason);
   }
   let writer: string | undefined;
   try {
@@ -126,5 +126,5 @@ function requireLimitsKnown(
   const reason = `limits need a newer release of Hypercore on every node; first upgrade ${
     outdated.join(", ")
   }`;
-  throw new RuntimeError("precondition", `Cannot ${action}: ${reason}`);
+  throw cannot(action, "precondition", reason);
 }

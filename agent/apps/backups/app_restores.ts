@@ -1,5 +1,5 @@
 import type { BackupContext } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError, wrapError } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -18,7 +18,6 @@ import type { Registers } from "../../storage/volumes/registers.ts";
 import type { VolumePrimary } from "../../storage/volumes/volume_records.ts";
 import type { AppLocks } from "../store/app_locks.ts";
 import type { AppStore } from "../store/app_store.ts";
-import { refusal } from "../validation/check_application.ts";
 import { isRecorded, type RunImage, runImages } from "../core/image_versions.ts";
 import type { AppInventory } from "../inventory/mod.ts";
 import type { DataImages } from "../versions/data_images.ts";
@@ -170,9 +169,9 @@ export class AppRestores {
     const check = { ...this.#options, application, action, scope };
     const record = store.record(application);
     const rollout = store.rollout(application)?.value;
-    if (record?.isRemoving) throw refusal(action, "precondition", "it is being removed");
+    if (record?.isRemoving) throw cannot(action, "precondition", "it is being removed");
     if (record !== undefined && (rollout?.revision !== record.revision || rollout.phase === "rolling")) {
-      throw refusal(action, "precondition", "a rollout is in progress; repeat this when it has finished");
+      throw cannot(action, "precondition", "a rollout is in progress; repeat this when it has finished");
     }
     const current = restorePoints.currentVolumes(application);
     for (const { name } of current) checkVolumeRole(name, { verb: "restore", client });
@@ -196,7 +195,7 @@ export class AppRestores {
       const reason =
         "the restore point does not record its images, so the services could start on the data of another version; " +
         '"hypercore backup restore --yes" confirms that';
-      throw refusal(action, "precondition", reason);
+      throw cannot(action, "precondition", reason);
     }
     const stopped = new StoppedServices(application, {
       ...this.#options,
@@ -219,19 +218,19 @@ export class AppRestores {
     const otherWay = this.#options.backupRecords.hasOffsiteTarget && !isOffsite
       ? "; add --offsite to use an offsite backup"
       : "";
-    if (unreachable.length > 0) throw refusal(action, "unavailable", unreachable[0] + otherWay);
+    if (unreachable.length > 0) throw cannot(action, "unavailable", unreachable[0] + otherWay);
     const index = indexAsOf(restorePoints, atMs);
     const restorePoint = restorePoints[index];
     if (restorePoint === undefined) {
       const reason = noRestorePoint(application, { oldest: restorePoints.at(0), isOffsite });
-      throw refusal(action, "not-found", reason + otherWay);
+      throw cannot(action, "not-found", reason + otherWay);
     }
     const problem = newerBackupProblem(newer, { chosenMs: restorePoint.atMs, wantedMs: atMs });
-    if (problem !== undefined) throw refusal(action, "unavailable", problem + otherWay);
+    if (problem !== undefined) throw cannot(action, "unavailable", problem + otherWay);
     if (restorePoint.isLost) {
       const reason = `its backup of ${new Date(restorePoint.atMs).toISOString()} is damaged; ` +
         `use --at to choose another one from "${commandLine`hypercore backup list ${application}`}"`;
-      throw refusal(action, "precondition", reason + otherWay);
+      throw cannot(action, "precondition", reason + otherWay);
     }
     return { restorePoint, earlier: restorePoints.slice(0, index) };
   }
@@ -251,7 +250,7 @@ export class AppRestores {
     if (primaries.every(isOwn)) return primaries.map((primary) => ({ ...primary, sourceId }));
     const reason = `its volume "${name}" was deleted, and a volume that it does not own has that name now; ` +
       `deploy "${application}" first if it should use that volume`;
-    throw refusal(action, "precondition", reason);
+    throw cannot(action, "precondition", reason);
   }
 
   /**
@@ -290,18 +289,14 @@ export class AppRestores {
       if (error instanceof UndecidedRestore) throw error;
       await preparing?.catch(() => {}); // Wait for `preparing` to settle. Its failure is already reported through `error`.
       if (deleted.recreated.length > 0) {
-        const message =
-          `${reasonOf(error)}. Only these deleted volumes are back: ${deleted.recreated.join(", ")}. ` +
+        const suffix = `. Only these deleted volumes are back: ${deleted.recreated.join(", ")}. ` +
           "Repeat the restore before you start the application";
-        throw new RuntimeError(error instanceof RuntimeError ? error.code : "failed", message, {
-          cause: error,
-        });
+        throw wrapError(error, error instanceof RuntimeError ? error.code : "failed", { suffix });
       }
       await stopped.undo().catch((cause) => {
-        const message = `${
-          reasonOf(error)
-        }. Some services are still stopped; run "${commandLine`hypercore start ${application}`}"`;
-        throw new RuntimeError("failed", message, { cause });
+        const suffix =
+          `. Some services are still stopped; run "${commandLine`hypercore start ${application}`}"`;
+        throw wrapError(error, "failed", { suffix, cause });
       });
       throw error;
     }

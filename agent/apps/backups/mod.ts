@@ -12,7 +12,7 @@ import type { RestorePoint } from "../../storage/backups/catalog.ts";
 import type { HomeNodeRecords } from "../../storage/volumes/home_node_records.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { AppStore } from "../store/app_store.ts";
-import { notFound, refusal } from "../validation/check_application.ts";
+import { notFound } from "../validation/check_application.ts";
 import {
   type AppRestore,
   AppRestores,
@@ -25,6 +25,7 @@ import { readRegisters, requireUsable } from "./usable_volumes.ts";
 import { create } from "@bufbuild/protobuf";
 import { type Preview, PreviewSchema } from "../../../proto/gen/hypercore/v1/preview_pb.ts";
 import { someOf } from "../../../runtime/lib/wording/repeats.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 const ONLY_OFFSITE = "a single machine has only offsite backups";
 
@@ -117,14 +118,14 @@ export class AppBackups {
   #volumesToBackUp(name: string, scope: Source["scope"]) {
     const action = `back up "${name}"`;
     if (this.isOnlyOffsite && scope === undefined) {
-      throw refusal(action, "precondition", `${ONLY_OFFSITE}; run "hypercore backup offsite backup"`);
+      throw cannot(action, "precondition", `${ONLY_OFFSITE}; run "hypercore backup offsite backup"`);
     }
     this.#requireKnown(name);
     const volumes = this.#options.restorePoints.currentVolumes(name);
     if (volumes.length === 0) {
       const excluded = this.#directories(name);
       const note = excluded.length > 0 ? ` on the nodes, and backups leave out ${excluded.join(", ")}` : "";
-      throw refusal(action, "precondition", `it has no volumes${note}`);
+      throw cannot(action, "precondition", `it has no volumes${note}`);
     }
     requireUsable(volumes, { ...this.#options, application: name, action });
     return volumes;

@@ -12,10 +12,10 @@ import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { AppStore } from "../store/app_store.ts";
 import type { AppVolumes, UsedVolume } from "../volumes/app_volumes.ts";
-import { refusal } from "../validation/check_application.ts";
 import type { RunImage } from "../core/image_versions.ts";
 import type { AppInventory } from "../inventory/mod.ts";
 import type { DataImages } from "../versions/data_images.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /** Advice for error messages about an unreachable node. */
 export const WAY_OUT = `bring it back, or if it is gone for good, ${adviseNodeLost()}`;
@@ -160,7 +160,7 @@ export class RestorePoints {
       };
     }
     const reason = "offsite backups include none of its volumes";
-    throw failure ?? refusal(`back up "${application}"`, "precondition", reason);
+    throw failure ?? cannot(`back up "${application}"`, "precondition", reason);
   }
 
   async #onNodes(application: string, signal: AbortSignal): Promise<ListedRestorePoints> {

@@ -5,12 +5,12 @@ import { hasEnded } from "../../cluster/core/instances.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
 import type { AppStore } from "../store/app_store.ts";
 import type { AppWatcher } from "../rollout/app_watcher.ts";
-import { refusal } from "../validation/check_application.ts";
 import type { RunImage } from "../core/image_versions.ts";
 import { POLL_MS } from "../rollout/rollout_stream.ts";
 import type { ReplicaStops } from "../lifecycle/replica_stops.ts";
 import type { DataImages, ReplicaImage } from "../versions/data_images.ts";
 import { WAY_OUT } from "./restore_points.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /**
  * How long a restore waits for starting replicas to stop, and for the cluster to record that they have
@@ -65,7 +65,7 @@ export class StoppedServices {
     if (away === undefined) return;
     const reason = `"${away.service}" must stop because the backup was made with another image, ` +
       `but its node "${away.instance!.nodeName}" is unreachable; ${WAY_OUT}`;
-    throw refusal(this.#options.action, "unavailable", reason);
+    throw cannot(this.#options.action, "unavailable", reason);
   }
 
   /**
@@ -83,7 +83,7 @@ export class StoppedServices {
       if (performance.now() > (endMs ?? Infinity)) {
         const reason = `"${active[0].service}" has another image than the backup, and has not stopped; ` +
           `run "${commandLine`hypercore stop ${this.#application}`}", and repeat the restore`;
-        throw refusal(action, "unavailable", reason);
+        throw cannot(action, "unavailable", reason);
       }
       const running = active.flatMap(({ instance }) => instance ?? [])
         .filter(({ workload }) => !["stopped", "stopping"].includes(workload.status));

@@ -10,10 +10,10 @@ import type { Register } from "../../storage/volumes/core/register.ts";
 import type { Registers } from "../../storage/volumes/registers.ts";
 import type { VolumePrimary } from "../../storage/volumes/volume_records.ts";
 import { AppDirectories, type AppDirectoriesOptions } from "../managed_directories/app_directories.ts";
-import { refusal } from "../validation/check_application.ts";
 import { outdatedProblem } from "../origins/mount_rules.ts";
 import { WAY_OUT } from "./restore_points.ts";
 import type { Scope } from "../../rpc/scope.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 interface Check {
   application: string;
@@ -34,18 +34,18 @@ export function requireUsable(
 ): void {
   const directories = new AppDirectories({ store, volumeRecords: registers.records }).of(application);
   const outdated = outdatedProblem(directories);
-  if (outdated !== undefined) throw refusal(action, "precondition", outdated);
+  if (outdated !== undefined) throw cannot(action, "precondition", outdated);
   const incomplete = directories.origins.find(({ volume, isIncomplete }) =>
     isIncomplete && volumes.some(({ name }) => name === volume)
   );
   if (incomplete !== undefined) {
     const reason = `a deployment has not finished copying data to volume "${incomplete.volume}"; ` +
       "repeat that deployment if it was interrupted";
-    throw refusal(action, "precondition", reason);
+    throw cannot(action, "precondition", reason);
   }
   for (const { id, name, nodeId, nodeName } of volumes) {
     if (volumes.some((other) => other.name === name && other.id !== id)) {
-      throw refusal(
+      throw cannot(
         action,
         "precondition",
         `two nodes have a volume "${name}"; "hypercore volume remove --node" deletes one with its data`,
@@ -53,7 +53,7 @@ export function requireUsable(
     }
     if (core.unreachable([nodeId]).length > 0) {
       const reason = `node "${nodeName}" with volume "${name}" is unreachable; ${WAY_OUT}`;
-      throw refusal(action, "unavailable", reason);
+      throw cannot(action, "unavailable", reason);
     }
   }
 }
@@ -83,11 +83,11 @@ export function requireNoSharers(
     if (scope?.includes(workload.id) === false) {
       const reason =
         `a workload outside this token's scope uses ${used} too; ask an administrator to restore it`;
-      throw refusal(action, "precondition", reason);
+      throw cannot(action, "precondition", reason);
     }
     const ways =
       `first run "${commandLine`hypercore stop ${owner}`}", or fetch single files with "hypercore cp --at"`;
-    throw refusal(
+    throw cannot(
       action,
       "precondition",
       `${owner} uses ${used} too, and the restore would roll back all files there; ${ways}`,

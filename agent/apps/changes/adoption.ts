@@ -8,7 +8,7 @@ import {
   AppRolloutSchema,
   ServiceSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { revisionKey } from "../../cluster/core/revision_key.ts";
@@ -65,8 +65,7 @@ export class Adoption {
     // A service has no replica if its image could not be pulled, and then needs an update most.
     const named = parseServiceName(idOrName);
     if (named !== undefined && named.slot === undefined && this.#isDeployed(named)) return named;
-    const refuse = (reason: string) =>
-      new RuntimeError("precondition", `Cannot update "${idOrName}": ${reason}`);
+    const refuse = (reason: string) => cannot(`update "${idOrName}"`, "precondition", reason);
     if (this.#options.view.isSchedule(idOrName)) {
       throw refuse("it is a schedule; stop it, and spawn it again");
     }

@@ -8,7 +8,7 @@ import { isAdmin } from "../../rpc/principal.ts";
 import { choiceProblem } from "../../spec/home/mount_sources.ts";
 import { readProject } from "./app_projects.ts";
 import type { Removal } from "../volumes/app_volumes.ts";
-import { checkApplication, refusal } from "../validation/check_application.ts";
+import { checkApplication } from "../validation/check_application.ts";
 import { sideJobs } from "./merge.ts";
 import { isNoChange, type Restoring } from "../core/plan.ts";
 import { changesTemplate, withDependencies } from "../core/releases.ts";
@@ -20,6 +20,7 @@ import { Deployer } from "./deploy.ts";
 import { Remover } from "./removal.ts";
 import { HostDirectories } from "./host_directories.ts";
 import { ChangeApplier } from "./apply.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /**
  * Changes applications. Each change creates a revision and stores it as the desired revision of the
@@ -75,7 +76,7 @@ export class AppChanges {
       options.check?.(services, servicesOf(current!));
       const { choices = [] } = options;
       const problem = choiceProblem(choices, services);
-      if (problem !== undefined) throw refusal(action, "invalid", problem);
+      if (problem !== undefined) throw cannot(action, "invalid", problem);
       return {
         services,
         warnings: checkRoutes(services, {
@@ -104,7 +105,7 @@ export class AppChanges {
     const { key, rollout } = before!;
     const reason = `revision ${numberOf(rollout?.serving ?? "")} is already running with these settings`;
     const advice = `"${commandLine`hypercore apps ${name}`}" lists the other revisions`;
-    if (change.revision === rollout?.serving) throw refusal(action, "precondition", `${reason}; ${advice}`);
+    if (change.revision === rollout?.serving) throw cannot(action, "precondition", `${reason}; ${advice}`);
     if (change.revision !== key) {
       change.plan.notes.push(`${reason}, so this only drops the failed update; ${advice}`);
     }
@@ -228,13 +229,13 @@ export class AppChanges {
     const { plan } = await this.#applier.apply(name, { action, isRepair: true }, (current) => {
       const { key, rollout } = required(current, name);
       if (rollout?.revision !== key || rollout.phase === "rolling") {
-        throw refusal(action, "precondition", "it is rolling out");
+        throw cannot(action, "precondition", "it is rolling out");
       }
       const isUsable = (id: string) => !ids.includes(id);
       return { services: servicesOf(current!), cause: "change of nodes", followsNodes: true, isUsable };
     });
     if (isNoChange(plan.changes)) {
-      throw refusal(
+      throw cannot(
         action,
         "precondition",
         "its nodes have changed back meanwhile, or its scope is at its limits",

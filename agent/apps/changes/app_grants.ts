@@ -7,8 +7,8 @@ import { clusterGrants, requireClusterGrants } from "../../spec/grants.ts";
 import type { AppLocks } from "../store/app_locks.ts";
 import type { AppStore } from "../store/app_store.ts";
 import type { ChangeOptions } from "./types.ts";
-import { refusal } from "../validation/check_application.ts";
 import { requireRoot } from "../validation/token_changes.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /** Maximum number of cluster-wide grants of one application. */
 export const MAX_GRANTS = 256;
@@ -50,7 +50,7 @@ export async function changeGrants(
   requireRoot(options.client, action);
   const entries = [...added, ...removed].map(splitEntry);
   if (entries.some(({ application, what }) => application === undefined || !isClusterGrant(what))) {
-    throw refusal(action, "invalid", "each must be app:NAME:docker-socket or app:NAME:share:ADDRESS");
+    throw cannot(action, "invalid", "each must be app:NAME:docker-socket or app:NAME:share:ADDRESS");
   }
   for (const [name, own] of Map.groupBy(entries, ({ application }) => application!)) {
     const lock = await locks.take(name, { action, ...options });
@@ -60,7 +60,7 @@ export async function changeGrants(
         .filter((grant) => !removed.includes(entryFor(name, grant))).sort();
       if (grants.length > MAX_GRANTS) {
         const remedy = 'withdraw unused ones with "hypercore node disallow"';
-        throw refusal(action, "exhausted", `"${name}" would have more than ${MAX_GRANTS} grants; ${remedy}`);
+        throw cannot(action, "exhausted", `"${name}" would have more than ${MAX_GRANTS} grants; ${remedy}`);
       }
       await store.directories.put(name, { ...before, grants });
     } finally {

@@ -11,8 +11,8 @@ import {
   ProjectSchema,
 } from "../../../proto/gen/hypercore/v1/project_pb.ts";
 import type { AppStore } from "../store/app_store.ts";
-import { refusal } from "../validation/check_application.ts";
 import { MAX_PROJECT_BYTES } from "../core/limits.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /**
  * Maximum size of a project including the files sent with it, in bytes. Only a project that refers to the
@@ -30,10 +30,10 @@ type Store = Pick<AppStore, "revisions">;
  */
 export function checkProject(project: Project | undefined, action: string): void {
   if (project?.arguments.some((word, at) => at % 2 === 0 && !PROJECT_FLAGS.includes(word))) {
-    throw refusal(action, "invalid", `its project can only have the flags ${PROJECT_FLAGS.join(", ")}`);
+    throw cannot(action, "invalid", `its project can only have the flags ${PROJECT_FLAGS.join(", ")}`);
   }
   if (project === undefined || toBinary(ProjectSchema, project).length <= MAX_PROJECT_BYTES) return;
-  throw refusal(action, "invalid", `its project has more than ${MAX_PROJECT_BYTES} bytes; leave files out`);
+  throw cannot(action, "invalid", `its project has more than ${MAX_PROJECT_BYTES} bytes; leave files out`);
 }
 
 /**
@@ -78,16 +78,16 @@ export function readProject(
   const { number, cause } = revision;
   if (revision.project === "") {
     const reason = `revision ${number} has no Compose files; "hypercore up" in its project stores them`;
-    throw refusal(action, "not-found", reason);
+    throw cannot(action, "not-found", reason);
   }
   let bytes = 0;
   const read = (key: string) => {
     const data = store.revisions.content(key);
     if (data === undefined) {
-      throw refusal(action, "unavailable", "its files have not arrived here; try again");
+      throw cannot(action, "unavailable", "its files have not arrived here; try again");
     }
     if ((bytes += data.length) <= MAX_ANSWER_BYTES) return data;
-    throw refusal(action, "exhausted", `its files have more than ${MAX_ANSWER_BYTES} bytes`);
+    throw cannot(action, "exhausted", `its files have more than ${MAX_ANSWER_BYTES} bytes`);
   };
   const project = fromBinary(ProjectSchema, read(revision.project));
   project.files = project.files.map((file) => withSentData(file, { revision, read }));

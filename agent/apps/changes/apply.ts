@@ -1,14 +1,13 @@
 import { create } from "@bufbuild/protobuf";
 import type { AppRevision, Content, Plan, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type DockerMigration, DockerMigrationSchema } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Lock } from "../../cluster/state/locks.ts";
 import { isAdmin } from "../../rpc/principal.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { type Address, applicationId } from "../../scheduling/placement/uniqueness.ts";
 import { AppCopies } from "../volumes/app_copies.ts";
 import { sourceNodes } from "../managed_directories/app_directories.ts";
-import { refusal } from "../validation/check_application.ts";
 import { applicationAddresses } from "../core/addresses.ts";
 import { startsReplicas } from "../core/releases.ts";
 import { joinProblem } from "../core/service_groups.ts";
@@ -130,7 +129,7 @@ export class ChangeApplier {
           : this.#options.volumeRecords.holders(volume).map(({ nodeName }) => nodeName),
       declaredBy: (slotId) => this.#options.volumeRecords.declaredBy(slotId),
     });
-    if (problem !== undefined) throw refusal(action, "precondition", problem);
+    if (problem !== undefined) throw cannot(action, "precondition", problem);
   }
 
   /**
@@ -288,7 +287,7 @@ export class ChangeApplier {
     try {
       addresses = applicationAddresses(name, services.map(({ service }) => service!));
     } catch (error) {
-      throw refusal(action, "invalid", reasonOf(error));
+      throw cannot(action, "invalid", reasonOf(error));
     }
     const known = store.record(name)?.addresses ?? [];
     const added = addresses.filter(({ kind, value }) => !known.includes(`${kind}/${value}`))
@@ -297,7 +296,7 @@ export class ChangeApplier {
       for await (const lock of uniqueness.lockAll(added, applicationId(name), signal)) locks.push(lock);
     } catch (error) {
       if (!(error instanceof RuntimeError) || error.code !== "already-exists") throw error;
-      throw refusal(action, error.code, error.reason);
+      throw cannot(action, error.code, error.reason);
     }
     return addresses.map(({ kind, value }) => `${kind}/${value}`);
   }

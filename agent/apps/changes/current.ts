@@ -6,12 +6,13 @@ import type {
   Service,
   ServiceRelease,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { notFound, notReceived, refusal } from "../validation/check_application.ts";
+import { notFound, notReceived } from "../validation/check_application.ts";
 import { type InheritedNames, inheritedNames } from "../core/host_names.ts";
 import { runningServices } from "./merge.ts";
 import { survivorsOf } from "../core/releases.ts";
 import { meets, observe } from "../core/problems.ts";
 import type { AppChangesOptions } from "./types.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /** The state of an application before a change. */
 export interface Current {
@@ -39,7 +40,7 @@ export function currentOf(
 ): Current | undefined {
   const record = store.record(name);
   if (record === undefined) return undefined;
-  if (record.isRemoving) throw refusal(action, "precondition", "it is being removed");
+  if (record.isRemoving) throw cannot(action, "precondition", "it is being removed");
   const revision = store.revisions.get(name, record.revision);
   if (revision === undefined) throw notReceived(action, record.revision);
   const rollout = store.rollout(name)?.value;
@@ -72,7 +73,7 @@ export function servicesOf(current: Current): Service[] {
 export function findService(services: readonly Service[], name: string, action: string): void {
   if (services.some((service) => service.name === name)) return;
   const known = services.map((service) => service.name).join(", ");
-  throw refusal(action, "not-found", `it has no service "${name.slice(0, 64)}", only ${known}`);
+  throw cannot(action, "not-found", `it has no service "${name.slice(0, 64)}", only ${known}`);
 }
 
 /**

@@ -20,7 +20,6 @@ import {
   checkPullPolicy,
   checkSecrets,
   checkTakeOver,
-  refusal,
 } from "../validation/check_application.ts";
 import type { CopiesChoice } from "../../storage/mirrors/core/mirror_settings.ts";
 import { choiceAfter, type Undeclared, undeclaredOf } from "../core/copies.ts";
@@ -35,6 +34,7 @@ import { ChangeApplier } from "./apply.ts";
 import { requireTranslatedRoutes } from "./translated_routes.ts";
 import { withDeployedLabelPlaces } from "./label_places.ts";
 import { membersBelow, SEALED_LABELS_LEVEL } from "../../cluster/core/upgrades.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 export interface DeployOptions
   extends ChangeOptions, Pick<Next, "backup">, Pick<ChoiceRequest, "keepsBuilds"> {
@@ -177,7 +177,7 @@ export class Deployer {
     const enabled = deployed.filter(({ isDisabled }) => !isDisabled).map(({ name }) => name);
     const checkOrphans = (sharedData: readonly SharedData[]) => {
       const problem = orphanProblem(merged, { application: name, deployed: enabled, running, sharedData });
-      if (problem !== undefined) throw refusal(action, "precondition", problem);
+      if (problem !== undefined) throw cannot(action, "precondition", problem);
     };
     checkOrphans([]);
     const warning = `these Compose files do not define ${

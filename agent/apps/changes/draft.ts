@@ -11,7 +11,6 @@ import { withDirectoryVolumes } from "../../spec/directory_volumes.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { AppCopies } from "../volumes/app_copies.ts";
 import { AppDirectories, requireCurrentVolumes } from "../managed_directories/app_directories.ts";
-import { refusal } from "../validation/check_application.ts";
 import { finalExitNotes } from "./final_exits.ts";
 import type { InheritedNames } from "../core/host_names.ts";
 import { MAX_APPLICATIONS } from "../core/limits.ts";
@@ -29,6 +28,7 @@ import type { AppChangesOptions, ApplyOptions, ChangeOptions, Next } from "./typ
 import { baseOf, type Current, currentOf, inheritedNamesOf, servicesOf } from "./current.ts";
 import { type NextRevision, nextRevision } from "./next_revision.ts";
 import { listedAsBefore, listingWarnings } from "./listing.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /** A change to an application that has been computed and checked for data loss, but not stored yet. */
 export interface Draft extends NextRevision, Pick<Plan, "changes"> {
@@ -79,7 +79,7 @@ export class Drafter {
     checkAuthor(name, { ...author, store });
     const current = currentOf(name, { ...this.#options, action });
     if (current === undefined && store.names.size >= MAX_APPLICATIONS) {
-      throw refusal(
+      throw cannot(
         options.action,
         "exhausted",
         `the limit of ${MAX_APPLICATIONS} applications is reached; remove unused ones`,

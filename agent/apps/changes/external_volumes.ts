@@ -6,7 +6,7 @@ import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeCluster } from "../../storage/volumes/volume_copies.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
-import { refusal } from "../validation/check_application.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 export interface ExternalVolumesOptions {
   volumeRecords: Pick<VolumeRecords, "holders">;
@@ -32,7 +32,7 @@ export async function requireExternalVolumes(
       await cluster.catchUp();
       if (exists()) continue;
       const problem = problemOf(service, { name, uncertainty: cluster.uncertainty() });
-      throw refusal(
+      throw cannot(
         action,
         "precondition",
         `service "${service.name}" mounts the external volume "${name}", ${problem}`,

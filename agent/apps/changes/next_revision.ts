@@ -13,7 +13,6 @@ import { checkHostRole, checkPinnedImage } from "../../spec/host/host_privileges
 import { runsOnce } from "../../spec/restart_policy.ts";
 import { AppCopies } from "../volumes/app_copies.ts";
 import { projectContent } from "./app_projects.ts";
-import { refusal } from "../validation/check_application.ts";
 import { isSameCopies } from "../core/copies.ts";
 import type { LiveNode } from "../core/global_services.ts";
 import { type InheritedNames, withHostnames } from "../core/host_names.ts";
@@ -30,6 +29,7 @@ import { baseOf, type Current } from "./current.ts";
 import { contentKeyAfter, withKeyedNames } from "./content_names.ts";
 import { checkExternalShares } from "../inventory/claims.ts";
 import { checkGrants } from "./app_grants.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /** A revision with the file contents that must be stored for it. */
 export interface NextRevision {
@@ -119,7 +119,7 @@ export function nextRevision(
       const service = `${name}/${release.service!.name}`;
       const reason =
         `this would start ${service}, which is not active in these files; first run "${commandLine`hypercore rm ${service}`}"`;
-      throw refusal(`deploy "${name}"`, "precondition", reason);
+      throw cannot(`deploy "${name}"`, "precondition", reason);
     }
     const isChanged = isStarted || changesTemplate(release, earlier);
     // Check the client's role if the service's template or its private labels have changed. Private labels

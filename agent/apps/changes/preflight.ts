@@ -13,7 +13,7 @@ import {
   type PreviewResponse,
 } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { hasEnded, isServing } from "../../cluster/core/instances.ts";
@@ -34,7 +34,6 @@ import { newId } from "../../workloads/mod.ts";
 import type { AppStore } from "../store/app_store.ts";
 import type { StoredRevision } from "../store/revisions.ts";
 import { withoutVolumes } from "../../scheduling/placement/volume_nodes.ts";
-import { refusal } from "../validation/check_application.ts";
 import { specOf } from "../core/addresses.ts";
 import {
   failoverProblem,
@@ -153,7 +152,7 @@ export class Preflight {
       joinedService(service!.template!) === undefined
     );
     if (idle !== undefined) {
-      throw refusal(
+      throw cannot(
         subject.action,
         "precondition",
         `service "${idle.service!.name}": no schedulable node meets its constraints`,
@@ -239,7 +238,7 @@ export class Preflight {
           warnings: [...failoverWarnings, ...combined(warned)],
         };
       }
-      if (unasked.length === 0) throw refusal(subject.action, "exhausted", plan.problem);
+      if (unasked.length === 0) throw cannot(subject.action, "exhausted", plan.problem);
     }
   }
 
@@ -283,7 +282,7 @@ export class Preflight {
       volume === managed?.volume
     );
     const problem = managed && failoverProblem(managed, { isNew });
-    if (problem !== undefined) throw refusal(action, "precondition", problem);
+    if (problem !== undefined) throw cannot(action, "precondition", problem);
     const active = value.services.filter(({ service }) => !service!.isDisabled);
     const needy = active.filter(({ service }) =>
       Math.max(value.copies ?? 0, service!.template!.volumeCopies) > 1 && !service!.isGlobal &&
@@ -587,7 +586,7 @@ function combined(warnings: readonly { name: string; text: string }[]): string[]
 
 function serviceError(error: unknown, { service, action }: { service: Service; action: string }): unknown {
   if (!(error instanceof RuntimeError)) return error;
-  return refusal(
+  return cannot(
     action,
     error.code,
     `service "${service.name}": ${error.tag === "unplaced" ? error.reason : error.message}${

@@ -3,13 +3,14 @@ import { KeptBackupSchema, PlanSchema } from "../../../proto/gen/hypercore/v1/ap
 import { numberOf } from "../../cluster/core/revision_key.ts";
 import { AppDirectories } from "../managed_directories/app_directories.ts";
 import type { Removal } from "../volumes/app_volumes.ts";
-import { notFound, refusal } from "../validation/check_application.ts";
+import { notFound } from "../validation/check_application.ts";
 import { changesBetween } from "../core/plan.ts";
 import { claimsToStore } from "../inventory/claims.ts";
 import type { AppChangesOptions, ChangeOptions } from "./types.ts";
 import { baseOf, currentOf, inheritedNamesOf } from "./current.ts";
 import { refreshRecords } from "./fresh_records.ts";
 import { someOf } from "../../../runtime/lib/wording/repeats.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /** Marks applications for removal, and stores what a later deployment of the same name inherits. */
 export class Remover {
@@ -35,7 +36,7 @@ export class Remover {
     // This node may have been away while the others completed the migration and opened its ports.
     const isOutdated = onlyIfWithheld && !await refreshRecords(this.#options, options.signal);
     if (isOutdated && !store.record(name)?.byMinority) {
-      throw refusal(
+      throw cannot(
         action,
         "unavailable",
         "most nodes are unreachable, and they may have let clients reach it",
@@ -58,7 +59,7 @@ export class Remover {
       await store.putHostnames(name, inheritedNamesOf(name, this.#options));
       await store.directories.put(name, this.#directoriesAfterRemoval(name, action));
       if (onlyIfWithheld && !store.isWithheld(name)) {
-        throw refusal(action, "already-exists", "it may already have served clients");
+        throw cannot(action, "already-exists", "it may already have served clients");
       }
       await store.putRecord(name, {
         ...record,
@@ -85,7 +86,7 @@ export class Remover {
     if (away !== undefined) {
       const reason =
         `node "${away.nodeName}" with volume "${away.name}" is unreachable; remove it without --volumes`;
-      throw refusal(action, "unavailable", reason);
+      throw cannot(action, "unavailable", reason);
     }
     const services = store.revisions.get(name, record.revision)?.services ?? [];
     const deleted = volumes().filter(({ keptFor }) => removesVolumes && keptFor === undefined);

@@ -14,11 +14,11 @@ import { requireUpgraded } from "../../cluster/core/upgrades.ts";
 import { RAISED_LIMITS_LEVEL } from "../../cluster/state/raised_limits.ts";
 import { MAX_BACKUP_VOLUMES } from "../../spec/backup_plan.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
-import { refusal } from "../validation/check_application.ts";
 import { onNode } from "../core/global_services.ts";
 import { encodeCompact, encodeRevision, raisedLimitInRevision } from "../store/revision_encoding.ts";
 import { desiredReplicas, slotIdOf } from "../core/situation.ts";
 import type { AppChangesOptions } from "./types.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /** Has the length of the digests that a rollout adds to its revision. */
 const SOME_DIGEST = `sha256:${"0".repeat(64)}`;
@@ -39,7 +39,7 @@ export function requireStorable(
       `the definitions of its services have ${Math.ceil(bytes.length / 1024)} KiB, and the limit is ` +
       `${MAX_VALUE_BYTES / 1024} KiB; move long variables, labels and commands into secrets or files, ` +
       "or split the application";
-    throw refusal(action, "invalid", reason);
+    throw cannot(action, "invalid", reason);
   }
   const feature = isRepair ? undefined : raisedLimitInRevision(bytes);
   if (feature !== undefined) requireUpgraded(core, { action, feature, level: RAISED_LIMITS_LEVEL });
@@ -73,7 +73,7 @@ export function requirePartialStorable(
         MAX_VALUE_BYTES / 1024
       } KiB; change fewer services ` +
       "at a time, or move long variables, labels and commands into secrets or files";
-    throw refusal(action, "invalid", reason);
+    throw cannot(action, "invalid", reason);
   }
   const feature = `an update whose old and new replicas have more than ${
     MAX_VALUE_BYTES / 1024
@@ -149,7 +149,7 @@ export function requireBackupsFit(
   if (count <= MAX_BACKUP_VOLUMES || count <= mostOnOneNode(before, { application, known: existing })) return;
   const reason = `one node may have to back up ${count} of its volumes together, and the limit is ` +
     `${MAX_BACKUP_VOLUMES}; back up fewer services, or split the application`;
-  throw refusal(action, "invalid", reason);
+  throw cannot(action, "invalid", reason);
 }
 
 /**

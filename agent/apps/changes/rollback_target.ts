@@ -1,10 +1,10 @@
 import type { AppRevision } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isPartial, numberOf } from "../../cluster/core/revision_key.ts";
 import type { AppStore } from "../store/app_store.ts";
-import { refusal } from "../validation/check_application.ts";
 import { MAX_REVISIONS } from "../core/limits.ts";
 import { earlierRevision } from "../core/plan.ts";
 import type { Current } from "./current.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /**
  * Returns the revision to roll back to: revision `number`, or the result of {@linkcode earlierRevision} if
@@ -24,22 +24,22 @@ export function rollbackTarget(
     `the cluster keeps the last ${MAX_REVISIONS}, and fewer if its storage for revisions is full`;
   const advice = "deploy the earlier files again";
   if (found !== undefined) {
-    throw refusal(
+    throw cannot(
       action,
       "not-found",
       `this node does not have the files of revision ${found.number}; ${advice}`,
     );
   }
   if (number > numberOf(desired)) {
-    throw refusal(action, "not-found", `there is no revision ${number}, only ${known}`);
+    throw cannot(action, "not-found", `there is no revision ${number}, only ${known}`);
   }
   if (number > 0) {
     const reason = `revision ${number} was removed, because ${policy}; choose one of ${known}, or ${advice}`;
-    throw refusal(action, "not-found", reason);
+    throw cannot(action, "not-found", reason);
   }
   const reason = revisions.length < numberOf(desired)
     ? `none of the remaining revisions (${known}) has received requests with other settings, and the others were removed, ` +
       `because ${policy}; ${advice}`
     : "no earlier revision with other settings has received requests";
-  throw refusal(action, "precondition", reason);
+  throw cannot(action, "precondition", reason);
 }

@@ -19,7 +19,7 @@ import type { Scope } from "../../rpc/scope.ts";
 import { hasRoutes, reliesOnLabels } from "../../spec/labels.ts";
 import { httpPortsOf } from "../../spec/routing.ts";
 import type { AppStore } from "../store/app_store.ts";
-import { refusal } from "../validation/check_application.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /**
  * Throws `precondition` if deploying `services` would drop HTTP routes that version 0.4.0 derived from the
@@ -32,7 +32,7 @@ export function requireTranslatedRoutes(
   const dropped = before.filter(mayBeTranslated).map(({ name }) => name)
     .filter((name) => services.some((each) => each.name === name && reliesOnLabels(each)));
   if (dropped.length === 0) return;
-  throw refusal(
+  throw cannot(
     action,
     "precondition",
     `it would drop the routes that version 0.4.0 made from the labels of ${dropped.join(", ")}; ` +

@@ -5,11 +5,10 @@
 
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { declaredTargets } from "../../../runtime/volumes/names.ts";
 import { LOOKUP_MS } from "../../storage/images/image_platforms.ts";
 import type { Images } from "../../storage/images/images.ts";
-import { refusal } from "../validation/check_application.ts";
 
 interface Check {
   images: Pick<Images, "declaredVolumes">;
@@ -35,7 +34,7 @@ export async function requireSharedImageVolumes(services: readonly Service[], ch
       const reason = `service "${heir.name}" would not get ${missing.join(", ")} through volumes_from, ` +
         `because only the image of "${source.name}" declares that as a volume; ` +
         `list it in the volumes of "${source.name}"`;
-      throw refusal(check.action, "precondition", reason);
+      throw cannot(check.action, "precondition", reason);
     }
   }
 }
@@ -56,6 +55,6 @@ async function declaredBy(
     const reason =
       `volumes_from needs to know the volumes that the image of "${name}" declares (${reasonOf(error)}); ` +
       "try again, or replace volumes_from by the mounts themselves";
-    throw refusal(action, "precondition", reason);
+    throw cannot(action, "precondition", reason);
   }
 }

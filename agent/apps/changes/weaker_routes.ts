@@ -60,9 +60,9 @@ export function checkRoutes(
   if (losses.length === 0 || acceptsWeakerRoutes) return losses;
   const more = losses.length > MAX_NAMED ? `; and ${losses.length - MAX_NAMED} more` : "";
   const otherWay = "Deploy the earlier version with the present routes";
-  const message = `Cannot ${action}: ${losses.slice(0, MAX_NAMED).join("; ")}${more}. ` +
+  const reason = `${losses.slice(0, MAX_NAMED).join("; ")}${more}. ` +
     `${otherWay}, or accept this with --yes (in the API, acceptsWeakerRoutes)`;
-  throw new MissingConsent(message, {
+  throw new MissingConsent(action, reason, {
     tag: "weaker-routes",
     explanation: `${otherWay} to keep them protected.`,
   });

@@ -1,6 +1,6 @@
 import type { Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { HomeService } from "../../../proto/gen/hypercore/v1/home_pb.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { slotId, slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
@@ -17,7 +17,6 @@ import { hasLiveMajority, type Register } from "../../storage/volumes/core/regis
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { mayRun, possiblePrimaries } from "../../scheduling/placement/volume_nodes.ts";
 import type { AppStore } from "../store/app_store.ts";
-import { refusal } from "../validation/check_application.ts";
 
 export interface LeftVolumesOptions {
   nodeId: string;
@@ -109,14 +108,14 @@ export class LeftVolumes {
       }
     } catch (error) {
       const reason = `no mirror has taken over ${volumes.join(" and ")}: ${reasonOf(error)}`;
-      throw refusal(action, "unavailable", `${reason}. Try again`);
+      throw cannot(action, "unavailable", `${reason}. Try again`);
     }
     const source = mirror ?? from;
     try {
       if (source !== to && source === nodeId) await sendUnused(volumes, { to, signal });
       else if (source !== to) await network.client(HomeService, source).sendUnused({ volumes, to }, call);
     } catch (error) {
-      throw refusal(action, "unavailable", `${volumes.join(" and ")} cannot move: ${reasonOf(error)}`);
+      throw cannot(action, "unavailable", `${volumes.join(" and ")} cannot move: ${reasonOf(error)}`);
     }
     if (to !== nodeId) await recordSync.catchUpAll(to);
   }
@@ -188,7 +187,7 @@ export class LeftVolumes {
       const services = [...new Set(slots.map(({ service }) => service.name))];
       const reason = `${services.join(" and ")} must follow ${home.application} to ${home.node}, with ` +
         `volumes that are in use on ${used.holderName}; run "${commandLine`hypercore down ${application}`}" first`;
-      throw refusal(action, "precondition", reason);
+      throw cannot(action, "precondition", reason);
     }
     const moves: LeftGroup[] = [];
     for (const [from, registers] of Map.groupBy(away, ({ holder }) => holder)) {
@@ -199,7 +198,7 @@ export class LeftVolumes {
         if (home === undefined && !registers.every(isMirrored)) return [];
         const preferred = to ?? this.options.volumeRecords.homes.nodeOf(application)?.nodeId;
         mirror = this.#successor(registers, preferred);
-        if (mirror === undefined) throw refusal(action, "precondition", this.#takeoverProblem(registers));
+        if (mirror === undefined) throw cannot(action, "precondition", this.#takeoverProblem(registers));
       }
       to ??= mirror!;
       moves.push({ slotIds, volumes: registers.map(({ name }) => name), from, to, mirror });

@@ -20,9 +20,9 @@ import {
   projectMounts,
 } from "../../spec/home/project_home.ts";
 import type { AppStore } from "../store/app_store.ts";
-import { refusal } from "../validation/check_application.ts";
 import { requireRoot } from "../validation/token_changes.ts";
 import { checkMountRole, checkMounts, isOfNode } from "../validation/token_mounts.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 export interface ProjectGuardOptions {
   nodeId: string;
@@ -69,7 +69,7 @@ export class ProjectGuard {
       isDeployed: store.record(name) !== undefined,
       exists: existsSync,
     });
-    if (problem !== undefined) throw refusal(action, "precondition", problem);
+    if (problem !== undefined) throw cannot(action, "precondition", problem);
     if (home !== undefined || trustsTokens !== undefined || given?.volumes.length) {
       requireRoot(client, action);
     }
@@ -78,7 +78,7 @@ export class ProjectGuard {
     for (const [owner, other] of folders.home === undefined ? store.directories.all() : []) {
       const isHere = other.home?.nodeId === nodeId && other.home.folder === home?.folder;
       if (isHere && other.rootMounts.some(({ leftAt }) => leftAt !== "")) {
-        throw refusal(
+        throw cannot(
           action,
           "precondition",
           `this is the new project directory of "${owner}"; add ${commandLine`-p ${owner}`}`,
@@ -161,7 +161,7 @@ export class ProjectGuard {
       const { folder, node, nodeId } = folders.home!;
       if (isOfProject(earlier, folders) && [node, nodeId].includes(namedNode(template!) ?? node)) continue;
       const name = mountName({ service, target: earlier.target });
-      throw refusal(
+      throw cannot(
         action,
         "precondition",
         `${name} would no longer have its files in ${folder} on ${node}; edit the Compose file there, and run "hypercore up"`,

@@ -18,8 +18,8 @@ import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { MissingConsent } from "../validation/consent.ts";
-import { refusal } from "../validation/check_application.ts";
 import { OtherUsers, type UserSources } from "./other_users.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 const ACTION = "create the schedule";
 
@@ -46,11 +46,11 @@ export async function checkBorrowing(run: VmSpawnRequest, options: BorrowingOpti
   const outdated = membersBelow(options.core, BORROWED_VOLUMES_LEVEL).map(({ name }) => name).sort();
   if (outdated.length > 0) {
     const reason = `mounting ${describe(first)} needs a newer release of Hypercore on every node`;
-    throw refusal(ACTION, "precondition", `${reason}; first upgrade ${outdated.join(", ")}`);
+    throw cannot(ACTION, "precondition", `${reason}; first upgrade ${outdated.join(", ")}`);
   }
   if (run.backup !== undefined) {
     const reason = `its backups would include ${describe(first)}; turn on the owner's backups instead`;
-    throw refusal(ACTION, "precondition", reason);
+    throw cannot(ACTION, "precondition", reason);
   }
   const written = run.mounts.filter(({ type, source, readOnly }) =>
     type === "volume" && owners.has(source) && !readOnly
@@ -59,7 +59,7 @@ export async function checkBorrowing(run: VmSpawnRequest, options: BorrowingOpti
     const database = knownDatabase(mount, { ...options, run }) ??
       await foundDatabase(mount, { ...options, run });
     if (database === undefined) continue;
-    throw refusal(
+    throw cannot(
       ACTION,
       "precondition",
       scheduledWriterReason({ name: database.name, target: mount.target }),
@@ -70,7 +70,8 @@ export async function checkBorrowing(run: VmSpawnRequest, options: BorrowingOpti
   const risk = `its runs would write to ${names.map(describe).join(", and to ")}. ` +
     "That can corrupt the data, unless the programs are made for several writers";
   throw new MissingConsent(
-    `Cannot ${ACTION} without consent: ${risk}; if they are, add --yes (in the API, allows_shared_writes). ` +
+    `${ACTION} without consent`,
+    `${risk}; if they are, add --yes (in the API, allows_shared_writes). ` +
       'To only read a volume, add ":ro" to its mount',
     { tag: "shared-writes", explanation: `${risk}.` },
   );

@@ -19,8 +19,8 @@ import { MAX_DIRECTORIES } from "../../spec/directory_volumes.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppStore } from "../store/app_store.ts";
-import { refusal } from "../validation/check_application.ts";
 import { variantsOf } from "../volumes/app_volumes.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 export interface ClaimSources {
   store: Pick<AppStore, "directories" | "releases" | "revisions" | "hasRecordsForRedeploy">;
@@ -102,7 +102,7 @@ export function checkExternalShares(
   const share = shares?.find(({ volume }) => externalVolumes.includes(volume));
   if (share === undefined) return;
   const remedy = 'deploy with "hypercore up", or define the volume with driver_opts';
-  throw refusal(
+  throw cannot(
     action,
     "precondition",
     `the external volume ${share.volume} is the share ${share.source}; ${remedy}`,

@@ -11,8 +11,8 @@ import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
-import { refusal } from "../validation/check_application.ts";
 import type { RolloutMessage } from "../rollout/rollout_stream.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /** How long a live node may take to begin stopping a replica that has a tombstone, in milliseconds. */
 const TOMBSTONE_MS = 5_000;
@@ -53,7 +53,7 @@ export async function confirmRemoval(
   const replicas = sources.core.removedReplicas(application)
     .filter((replica) => services.length === 0 || services.includes(serviceOf(replica)));
   const left = await unconfirmed(replicas, sources);
-  if (left.length > 0) throw refusal(`remove "${application}"`, "unavailable", problemOf(left));
+  if (left.length > 0) throw cannot(`remove "${application}"`, "unavailable", problemOf(left));
 }
 
 /** Waits for the replicas to stop. Returns those whose nodes still report them as running. */

@@ -8,11 +8,12 @@ import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { findService } from "../changes/current.ts";
-import { notFound, notReceived, refusal } from "../validation/check_application.ts";
+import { notFound, notReceived } from "../validation/check_application.ts";
 import { READY_MS } from "../core/limits.ts";
 import { inStages, withDependencies } from "../core/releases.ts";
 import { meets, observe, type Observed, problemsOf } from "../core/problems.ts";
 import { outcomeOf, POLL_MS, type RolloutMessage, type RolloutSources } from "../rollout/rollout_stream.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 export interface ReplicaStopsOptions
   extends Omit<RolloutSources, "urls" | "protections" | "manager" | "hasBackups"> {
@@ -65,7 +66,7 @@ export class ReplicaStops {
     const record = store.record(name);
     if (record === undefined) throw notFound(name);
     if (outcomeOf(name, record.revision, store) === undefined) {
-      throw refusal(
+      throw cannot(
         action,
         "precondition",
         "it is rolling out; wait until the rollout has finished, or remove it",
@@ -83,7 +84,7 @@ export class ReplicaStops {
     );
     const away = instances.find(({ isLive }) => !isLive);
     if (away !== undefined) {
-      throw refusal(
+      throw cannot(
         action,
         "unavailable",
         `node "${away.nodeName}" of "${replicaOf(away).service}" is unreachable`,
@@ -156,7 +157,7 @@ export class ReplicaStops {
         outcome !== undefined && (status === "failed" || health === "unhealthy" || performance.now() > endMs)
       ) {
         const reason = problemsOf([release!], observed).at(0)?.text ?? `"${service}" is not ${condition}`;
-        throw refusal(`start "${name}"`, "precondition", reason);
+        throw cannot(`start "${name}"`, "precondition", reason);
       }
       await watcher.next(name, { signal, timeoutMs: POLL_MS });
       signal.throwIfAborted();

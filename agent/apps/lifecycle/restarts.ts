@@ -1,4 +1,4 @@
-import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
 import { setsLockKey } from "../../scheduling/moves/set_moves.ts";
@@ -14,7 +14,7 @@ import { findService } from "../changes/current.ts";
 import type { AppLocks } from "../store/app_locks.ts";
 import type { DataImages } from "../versions/data_images.ts";
 import type { StoredCopies } from "../stored_copies/stored_copies.ts";
-import { notFound, notReceived, refusal } from "../validation/check_application.ts";
+import { notFound, notReceived } from "../validation/check_application.ts";
 import { requireCurrentVolumes } from "../managed_directories/app_directories.ts";
 import { checkEntry } from "../validation/token_mounts.ts";
 import { absenceOf, type RestartStep, restartSteps, RestartWatch } from "../core/restart_plan.ts";
@@ -150,7 +150,7 @@ export class Restarts {
       const absence = absenceOf(observed.instances.get(replica.id));
       if (absence === undefined) continue;
       const advice = "wait until it is back, or name the other services or replicas";
-      throw refusal(action, "unavailable", `${nameOf(replica, run)}: ${absence}; ${advice}`);
+      throw cannot(action, "unavailable", `${nameOf(replica, run)}: ${absence}; ${advice}`);
     }
     return steps;
   }
@@ -160,13 +160,13 @@ export class Restarts {
     const { store } = this.#options;
     const record = store.record(application);
     if (record === undefined) throw notFound(application);
-    if (record.isRemoving) throw refusal(action, "precondition", "it is being removed");
+    if (record.isRemoving) throw cannot(action, "precondition", "it is being removed");
     if (outcomeOf(application, record.revision, store) === undefined) {
-      throw refusal(action, "precondition", "it is rolling out; wait until the rollout has finished");
+      throw cannot(action, "precondition", "it is rolling out; wait until the rollout has finished");
     }
     const key = store.rollout(application)?.value.serving;
     if (!key) {
-      throw refusal(
+      throw cannot(
         action,
         "precondition",
         `no rollout has succeeded yet; "${commandLine`hypercore start ${application}`}" tries again`,

@@ -34,7 +34,6 @@ import {
   checkSecrets,
   notFound,
   notReceived,
-  refusal,
 } from "../validation/check_application.ts";
 import { type ExternalVolumesOptions, requireExternalVolumes } from "../changes/external_volumes.ts";
 import { withCopies } from "../core/copies.ts";
@@ -51,6 +50,7 @@ import { withHomeTies } from "../home_node/staying_services.ts";
 import type { DataHistory } from "../versions/data_history.ts";
 import { type ScopeLimits, workloadDemand } from "../../scheduling/placement/scope_limits.ts";
 import { checkGrants } from "../changes/app_grants.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 export interface ServiceJobsOptions extends AppDirectoriesOptions, Pick<ExternalVolumesOptions, "volumes"> {
   nodeId: string;
@@ -94,7 +94,7 @@ export class ServiceJobs {
     const { name } = application;
     const action = `run a service of "${name.slice(0, 64)}"`;
     if (application.services.length !== 1) {
-      throw refusal(action, "invalid", "exactly one service must be given");
+      throw cannot(action, "invalid", "exactly one service must be given");
     }
     const record = store.record(name);
     if (record === undefined || record.isRemoving) throw notFound(name);

@@ -16,8 +16,8 @@ import { overlaps } from "../../spec/directories.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppStore } from "../store/app_store.ts";
-import { refusal } from "../validation/check_application.ts";
 import { guardsWith } from "../core/present_data.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 export interface AppDirectoriesOptions {
   store: Pick<AppStore, "releases" | "directories" | "rollout" | "revisions">;
@@ -116,7 +116,7 @@ export class AppDirectories {
     const kept = before.volumes.filter(({ path }) => !given.volumes.some((each) => each.path === path));
     const volumes = [...kept, ...given.volumes];
     if (volumes.length + given.excluded.length > MAX_DIRECTORIES) {
-      throw refusal(action, "exhausted", `it has more than ${MAX_DIRECTORIES} bind mounts`);
+      throw cannot(action, "exhausted", `it has more than ${MAX_DIRECTORIES} bind mounts`);
     }
     return create(AppFoldersSchema, { ...before, excluded: given.excluded, volumes });
   }
@@ -137,7 +137,7 @@ export function requireCompleteVolumes(
     if (!found) continue;
     const reason =
       "the deployment that fills it has not finished; repeat that deployment if it was interrupted";
-    throw refusal(`mount volume "${found.volume}"`, "precondition", reason);
+    throw cannot(`mount volume "${found.volume}"`, "precondition", reason);
   }
 }
 
@@ -157,7 +157,7 @@ export function requireCurrentVolumes(
     const reason =
       `"${application}" has migrated this volume back to Docker, so the data in the cluster is outdated; ` +
       `run this project in Docker too, or delete the outdated data with "${commandLine`hypercore volume remove ${name}`}" and migrate both projects again with --from-docker`;
-    throw refusal(`mount volume "${name}"`, "precondition", reason);
+    throw cannot(`mount volume "${name}"`, "precondition", reason);
   }
 }
 
@@ -189,7 +189,7 @@ function checkDirectory(
 ): void {
   const isOwn = isVolumeName(volume) && volume.startsWith(`${application}.`);
   if (posix.resolve("/", path) !== path || !isOwn) {
-    throw refusal(
+    throw cannot(
       action,
       "invalid",
       `the directory "${path.slice(0, 256)}" needs a normalized path, and a volume of the application`,
@@ -197,7 +197,7 @@ function checkDirectory(
   }
   const other = before.volumes.find((each) => overlaps(each.path, path));
   if (other === undefined || other.volume === volume) return;
-  throw refusal(
+  throw cannot(
     action,
     "precondition",
     `the directory "${path}" has become the volume ${other.volume} meanwhile; deploy again`,

@@ -11,7 +11,6 @@ import { guardsOf } from "../../spec/home/mount_sources.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { requireCompleteVolumes, requireCurrentVolumes } from "../managed_directories/app_directories.ts";
 import type { AppStore } from "../store/app_store.ts";
-import { refusal } from "../validation/check_application.ts";
 import { checkEditedFiles, type SeededFilesOptions, withoutUnwrittenFiles } from "./seeded_files.ts";
 import {
   outdatedProblem,
@@ -22,6 +21,7 @@ import {
   withChosenSources,
 } from "./mount_rules.ts";
 import { checkSources, nextRecord } from "./next_record.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 export interface DataGuardOptions extends SeededFilesOptions {
   store: AppStore;
@@ -56,7 +56,7 @@ export class DataGuard {
     const { application, action } = given;
     const call = { ...this.#options, signal };
     const outdated = outdatedProblem(given.folders);
-    if (outdated !== undefined) throw refusal(action, "precondition", outdated);
+    if (outdated !== undefined) throw cannot(action, "precondition", outdated);
     checkSources(given.sources, given);
     const present = call.store.releases(application).map(({ service }) => service!);
     const localMounts = given.sources.localMounts.filter(({ service }) =>
@@ -78,7 +78,7 @@ export class DataGuard {
     requireCurrentVolumes(volumes, { ...call, own: application });
     const folders = nextRecord(proposal, present);
     if (Math.max(folders.origins.length, folders.mounts.length) > MAX_DIRECTORIES) {
-      throw refusal(
+      throw cannot(
         action,
         "exhausted",
         `it has more than ${MAX_DIRECTORIES} guarded mounts; remove its unused volumes`,

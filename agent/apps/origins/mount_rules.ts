@@ -28,8 +28,8 @@ import {
   sourceChanges,
   withKeptSources,
 } from "../../spec/home/mount_sources.ts";
-import { refusal } from "../validation/check_application.ts";
 import { hostPathOf } from "../../spec/home/project_home.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /**
  * A proposed deployment, rollback or job, together with what the cluster knows about the application's data.
@@ -67,7 +67,7 @@ export function withChosenSources(proposal: Proposal, present: readonly Service[
   requireUnwrittenSeedPaths(changes.flat(), { ...proposal, present });
   const open = changes.flat().filter(({ choice }) => choice === undefined);
   if (open.length > 0) {
-    throw refusal(
+    throw cannot(
       action,
       "precondition",
       `${open.map((each) => changeText(each, proposal)).join("; ")}; add ${
@@ -109,7 +109,7 @@ export function outdatedProblem(directories: AppFolders | undefined): string | u
  * concurrent deployment has begun.
  */
 export function requireCompleteCopies({ services, folders, sources, isDryRun, action }: Proposal): void {
-  const refuse = (reason: string) => refusal(action, "precondition", reason);
+  const refuse = (reason: string) => cannot(action, "precondition", reason);
   if (sources.copyId !== "" && sources.copyId !== folders.copyId) {
     throw refuse("another deployment has begun to copy its data meanwhile; try again");
   }
@@ -166,7 +166,7 @@ export function requireInnerPaths(
       const target = folders.mounts.find((each) => each.service === service && each.mount!.source === volume)
         ?.mount?.target;
       if (target === undefined || entryFor({ service, target }, mounts)) continue;
-      throw refusal(
+      throw cannot(
         action,
         "precondition",
         `${mountName(outer)} mounts ${outer.path}, whose current data is partly in the volume ${volume}; ` +
@@ -192,7 +192,7 @@ export function requireSentFiles({ services, sources, action }: Proposal, presen
   );
   if (emptied.length === 0) return;
   const paths = [...new Set(emptied.map(({ path }) => path))].join(", ");
-  throw refusal(
+  throw cannot(
     action,
     "precondition",
     `the last deploy sent files in ${paths}, and this checkout has none there; add them, ` +
@@ -233,7 +233,7 @@ function requireUnwrittenSeedPaths(
     sources.copies.some(({ volume }) => volume === given.source)
   );
   if (busy.length === 0) return;
-  throw refusal(
+  throw cannot(
     action,
     "precondition",
     `${mountName(busy[0])} writes to ${

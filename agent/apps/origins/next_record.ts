@@ -14,10 +14,10 @@ import {
 import { isVolumeName } from "../../../runtime/volumes/names.ts";
 import { MAX_DIRECTORIES } from "../../spec/directory_volumes.ts";
 import { entryFor, isDirectoryVolume, isSeededVolume, mountName } from "../../spec/home/mount_sources.ts";
-import { refusal } from "../validation/check_application.ts";
 import { placedMounts, type Proposal } from "./mount_rules.ts";
 import { guardsWith, nameOf } from "../core/present_data.ts";
 import { projectVolumeName } from "../../../runtime/volumes/generated_names.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /** Maximum number of alternative sources that are remembered for a mount. The newest are kept. */
 const MAX_ALIASES = 8;
@@ -30,7 +30,7 @@ export function checkSources(
   { application, action }: Pick<Proposal, "application" | "action">,
 ): void {
   const require = (isValid: boolean, reason: string) => {
-    if (!isValid) throw refusal(action, "invalid", reason);
+    if (!isValid) throw cannot(action, "invalid", reason);
   };
   require(
     [localMounts, copies, declared, choices].every(({ length }) => length <= MAX_DIRECTORIES),

@@ -7,7 +7,7 @@ import {
   type MountSources,
   MountSourcesSchema,
 } from "../../../proto/gen/hypercore/v1/origin_pb.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { EXPIRY_WAIT_MS, type Locks, takeWithin } from "../../cluster/state/locks.ts";
 import type { OnBehalf, Principal } from "../../rpc/principal.ts";
@@ -16,7 +16,7 @@ import type { WorkloadCalls } from "../replica_calls.ts";
 import { AppDirectories, type AppDirectoriesOptions } from "../managed_directories/app_directories.ts";
 import type { AppLocks } from "../store/app_locks.ts";
 import type { AppStore } from "../store/app_store.ts";
-import { checkAppName, refusal } from "../validation/check_application.ts";
+import { checkAppName } from "../validation/check_application.ts";
 import { checkAuthor, checkTokenSources } from "../validation/token_changes.ts";
 import { isReplaced } from "./mount_rules.ts";
 import { checkSources } from "./next_record.ts";
@@ -63,7 +63,7 @@ export class OriginCopies {
     const take = () => locks.take(`app-copy/${application}`, call.by ?? "another client");
     const lock = await takeWithin(take, { timeoutMs: EXPIRY_WAIT_MS, signal });
     if (lock.kind === "held") {
-      throw refusal(
+      throw cannot(
         action,
         "unavailable",
         "another deployment is copying its data; wait until it has finished",
@@ -83,7 +83,7 @@ export class OriginCopies {
       }));
       const origins = [...await this.#discard(before, { ...call, sources, action }), ...added];
       if (origins.length > MAX_DIRECTORIES) {
-        throw refusal(action, "exhausted", `it has more than ${MAX_DIRECTORIES} directories`);
+        throw cannot(action, "exhausted", `it has more than ${MAX_DIRECTORIES} directories`);
       }
       return { ...before, origins, copyId };
     });
@@ -113,7 +113,7 @@ export class OriginCopies {
     const action = `discard the volumes of "${application.slice(0, 64)}"`;
     checkAppName(application, action);
     await this.#update(application, { ...call, action }, (before) => {
-      if (store.releases(application).length > 0) throw refusal(action, "precondition", "it is deployed");
+      if (store.releases(application).length > 0) throw cannot(action, "precondition", "it is deployed");
       const ids = volumeRecords.holders().filter(({ name }) => volumes.includes(name)).map((
         { name, id },
       ) => [name, id]);
@@ -167,7 +167,7 @@ export class OriginCopies {
     for (const primary of volumes.flatMap((volume) => volumeRecords.holders(volume))) {
       await calls.removeVolume(primary, { by }).catch((error) => {
         if (error instanceof RuntimeError && error.code === "not-found") return;
-        throw refusal(
+        throw cannot(
           action,
           "precondition",
           `the unfinished copy ${primary.name} on ${primary.nodeName} cannot be deleted: ${reasonOf(error)}`,

@@ -15,8 +15,7 @@ import { CALL_WAIT_MS } from "../../scheduling/placement/offers.ts";
 import type { AppFolders, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { flagsFor, mountName } from "../../spec/home/mount_sources.ts";
 import { placedMounts, type Proposal } from "./mount_rules.ts";
-import { refusal } from "../validation/check_application.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 
 export interface SeededFilesOptions {
   nodeId: string;
@@ -83,7 +82,7 @@ export async function checkEditedFiles(
       // applied. Continuing is safe, because the node never overwrites a file that a service has modified.
       return `an edit of ${local.path} applies only if no service has written that file: ${reasonOf(error)}`;
     }
-    throw refusal(
+    throw cannot(
       action,
       "precondition",
       `${local.path} has changed, and a service has written its copy; nothing is merged. ` +
@@ -123,7 +122,7 @@ export async function inspectOwnFile(
   // Refuse to inspect files in a managed directory. Otherwise a client with any API token could name such a
   // file in a deployment, and use the answer to test guesses about its content.
   if (isOfManagedDirectory(volume)) {
-    throw refusal(`compare "${path}"`, "denied", "it is in a managed directory");
+    throw cannot(`compare "${path}"`, "denied", "it is in a managed directory");
   }
   const root = (await manager.volumes((name) => name === volume)).at(0)?.path;
   if (root === undefined) throw notFound(volume);

@@ -5,7 +5,7 @@ import {
   RolloutOutcomeSchema,
   RolloutStepSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
@@ -120,10 +120,7 @@ function readyTimeoutCheck(
     const nowMs = performance.now();
     waitedMs += nowMs - (sinceMs ?? nowMs);
     if (waitedMs >= merge.waitSeconds * 1_000) {
-      throw new RuntimeError(
-        "precondition",
-        `Cannot deploy "${name}": it is not ready after ${merge.waitSeconds} s`,
-      );
+      throw cannot(`deploy "${name}"`, "precondition", `it is not ready after ${merge.waitSeconds} s`);
     }
     // Start the timeout for readiness only once a new replica is running, so that image downloads and
     // stopping the old replicas do not count towards it.

@@ -4,7 +4,7 @@ import {
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Application, AppService, Plan, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { SPAWN_FIELDS } from "../../calls/spawn_scope.ts";
@@ -137,9 +137,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       },
       context,
     ) {
-      if (application === undefined) {
-        throw new RuntimeError("invalid", "Cannot deploy: the request contains no application");
-      }
+      if (application === undefined) throw cannot("deploy", "invalid", "the request contains no application");
       for (const service of application.services) service.isDisabled ||= service.replicas === 0;
       if (application.sources === undefined) refuseSharedVolumes(application, homes);
       const isDryRun = dryRun || onlyConverts;
@@ -271,9 +269,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       yield* follow(application, change, context, { named: services });
     },
     run({ application, temporary, detached, acceptsLaterData, trustsLoadedImages }, context) {
-      if (application === undefined) {
-        throw new RuntimeError("invalid", "Cannot run: the request contains no application");
-      }
+      if (application === undefined) throw cannot("run", "invalid", "the request contains no application");
       return jobs.run(application, {
         ...optionsOf(context),
         isTemporary: temporary,
@@ -383,7 +379,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       }));
       if (application === "" || applications.length > 0) return { applications };
       const name = application.slice(0, 64);
-      throw new RuntimeError("not-found", `Cannot find application "${name}": no application has this name`);
+      throw cannot(`find application "${name}"`, "not-found", "no application has this name");
     },
   };
 }
@@ -410,16 +406,12 @@ function refuseSharedVolumes({ name, services }: Application, homes: AppHomeNode
     dockerVolume !== volume && mounted.includes(dockerVolume)
   );
   if (shared === undefined) return;
-  throw new RuntimeError(
-    "precondition",
-    `Cannot deploy "${
-      name.slice(0, 64)
-    }": another application shares the volume ${shared.dockerVolume}; use "hypercore up"`,
-  );
+  const reason = `another application shares the volume ${shared.dockerVolume}; use "hypercore up"`;
+  throw cannot(`deploy "${name.slice(0, 64)}"`, "precondition", reason);
 }
 
 function missing(action: string, field: string): RuntimeError {
-  return new RuntimeError("invalid", `Cannot ${action}: the field "${field}" is missing or empty`);
+  return cannot(action, "invalid", `the field "${field}" is missing or empty`);
 }
 
 /** Returns the options that say who has made a call. */

@@ -1,5 +1,5 @@
 import { nextTurn } from "../../../runtime/lib/async.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { overflowOf } from "../../cluster/records/core/quotas.ts";
@@ -10,7 +10,6 @@ import type { Locks } from "../../cluster/state/locks.ts";
 import type { Principal } from "../../rpc/principal.ts";
 import type { AppStore } from "./app_store.ts";
 import type { Growth } from "./revisions.ts";
-import { refusal } from "../validation/check_application.ts";
 import { CLEANUP_END, CLEANUP_START, MAX_REVISIONS, ORPHAN_MS } from "../core/limits.ts";
 import {
   EVICTED_QUOTAS,
@@ -157,7 +156,7 @@ export class AppGarbage {
       const level = store.level(quota);
       const used = { ...level.used, bytes: level.used.bytes - freedBytes };
       const reason = overflowOf({ ...level, used }, added[quota]);
-      if (reason !== undefined) throw refusal(action, "exhausted", reason);
+      if (reason !== undefined) throw cannot(action, "exhausted", reason);
     };
     using stack = new DisposableStack();
     this.#reserved.add(contents);

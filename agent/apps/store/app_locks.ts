@@ -2,7 +2,7 @@ import { EXPIRY_WAIT_MS, type Lock, type Locks, takeWithin } from "../../cluster
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
 import type { AppStore } from "./app_store.ts";
-import { refusal } from "../validation/check_application.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 export interface AppLocksOptions {
   store: Pick<AppStore, "keysOf" | "revisions">;
@@ -31,7 +31,7 @@ export class AppLocks {
     const take = () => locks.take(`app/${name}`, by ?? "another client");
     const lock = await takeWithin(take, { timeoutMs: EXPIRY_WAIT_MS, signal });
     if (lock.kind === "held") {
-      throw refusal(action, "unavailable", `${lock.holder} is changing it at the same time`);
+      throw cannot(action, "unavailable", `${lock.holder} is changing it at the same time`);
     }
     if (lock.changedOn !== undefined) {
       await recordSync.catchUp(lock.changedOn, store.keysOf(name));

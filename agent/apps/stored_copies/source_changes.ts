@@ -13,9 +13,10 @@ import type { AppGarbage } from "../store/app_garbage.ts";
 import type { AppLocks } from "../store/app_locks.ts";
 import type { AppStore } from "../store/app_store.ts";
 import type { StoredRevision } from "../store/revisions.ts";
-import { notFound, notReceived, refusal } from "../validation/check_application.ts";
+import { notFound, notReceived } from "../validation/check_application.ts";
 import { outcomeOf } from "../rollout/rollout_stream.ts";
 import { requireRoot } from "../validation/token_changes.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 export interface SourceChangesOptions {
   nodeId: string;
@@ -115,19 +116,19 @@ function changeableRevision(
   { store, core, action }: SourceChangesOptions & { action: string },
 ) {
   if (changes.some(({ mount }) => mount?.type !== "bind" && mount?.type !== "volume")) {
-    throw refusal(action, "invalid", "only bind mounts and volumes have a source");
+    throw cannot(action, "invalid", "only bind mounts and volumes have a source");
   }
   const record = store.record(name);
   if (record === undefined || record.isRemoving) throw notFound(name);
   if (outcomeOf(name, record.revision, store) === undefined) {
-    throw refusal(action, "precondition", "it is rolling out; wait until the rollout has finished");
+    throw cannot(action, "precondition", "it is rolling out; wait until the rollout has finished");
   }
   const value = store.revisions.get(name, record.revision);
   if (value === undefined) throw notReceived(action, record.revision);
   for (const { isSelf, nodeName, workload } of core.replicas(name)) {
     const { service } = workload.sourceRequest!.replica!;
     if (isSelf || changes.every((each) => each.service !== service)) continue;
-    throw refusal(action, "precondition", `"${service}" is on ${nodeName}; run "hypercore up" instead`);
+    throw cannot(action, "precondition", `"${service}" is on ${nodeName}; run "hypercore up" instead`);
   }
   return { key: record.revision, value };
 }

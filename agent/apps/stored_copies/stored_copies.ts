@@ -12,7 +12,7 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type Content, ContentSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
@@ -21,7 +21,6 @@ import { copiedMounts } from "../../spec/home/home_paths.ts";
 import type { SourceEdit } from "../../spec/home/source_changes.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { AppGarbage } from "../store/app_garbage.ts";
-import { refusal } from "../validation/check_application.ts";
 import { outcomeOf } from "../rollout/rollout_stream.ts";
 import { type SmallContent, smallContent } from "./path_contents.ts";
 import { EditWatch, metadataAt, readSettled } from "./edit_watch.ts";
@@ -178,7 +177,7 @@ export class StoredCopies implements AsyncDisposable {
     if (edited.length === 0) return;
     const key = store.record(application)!.revision;
     const value = store.revisions.get(application, key);
-    if (value === undefined) throw refusal(action, "unavailable", "this node lacks its latest revision");
+    if (value === undefined) throw cannot(action, "unavailable", "this node lacks its latest revision");
     const contents = new Map<string, Content>();
     const changes = edited.map(({ service, mount, content }): SourceEdit => {
       const change = { service, mount, path: mount.source };

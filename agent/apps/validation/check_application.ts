@@ -2,7 +2,7 @@ import { createHash } from "node:crypto";
 import { compileRegExp } from "../../../gossip/regexp.ts";
 import type { Application, Content, Service, TakeOver } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
-import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
 import { parseConstraints } from "../../cluster/state/constraints.ts";
@@ -33,7 +33,7 @@ export function checkApplication(
   action: string,
 ): Service[] {
   const { name, services, contents } = application;
-  const refuse = (reason: string) => refusal(action, "invalid", reason);
+  const refuse = (reason: string) => cannot(action, "invalid", reason);
   checkAppName(name, action);
   if (services.length === 0) throw refuse("it has no services");
   if (services.length > MAX_SERVICES) throw refuse(`it has more than ${MAX_SERVICES} services`);
@@ -75,7 +75,7 @@ export function checkApplication(
 /** Throws `invalid` unless an application can have this name. */
 export function checkAppName(name: string, action: string): void {
   if (isWorkloadName(name)) return;
-  throw refusal(
+  throw cannot(
     action,
     "invalid",
     "a name is 1 to 63 of a-z, 0-9 and -, with no - at either end and no --, and not 12 hexadecimal digits",
@@ -98,11 +98,9 @@ export function checkImages({ name, services }: Application, action: string): vo
     const owner = imagesOf(template!).map(({ imageRef }) => ownerOfImage(parseReference(imageRef)) ?? name)
       .find((each) => each !== name);
     if (owner === undefined) continue;
-    throw new RuntimeError(
-      "denied",
-      `Cannot ${action}: the image of service "${service}" belongs to application "${owner}"; ` +
-        `build it here too, or send it with "hypercore image push"`,
-    );
+    const reason = `the image of service "${service}" belongs to application "${owner}"; ` +
+      'build it here too, or send it with "hypercore image push"';
+    throw cannot(action, "denied", reason);
   }
 }
 
@@ -116,14 +114,11 @@ export function checkTakeOver(
 ): void {
   if (takeOver.opensWith !== "") checkAppName(takeOver.opensWith, action);
   const problem = takeOverProblem(application, takeOver);
-  if (problem !== undefined) throw refusal(action, "invalid", problem);
+  if (problem !== undefined) throw cannot(action, "invalid", problem);
   if (Object.keys(takeOver.imageDigests).length === 0 || client === undefined || hasRole(client, "admin")) {
     return;
   }
-  throw new RuntimeError(
-    "denied",
-    `Cannot ${action}: keeping the versions of its images needs a token with the role admin`,
-  );
+  throw cannot(action, "denied", "keeping the versions of its images needs a token with the role admin");
 }
 
 /** Throws `invalid` if a service refers to a secret or file content that does not exist. */
@@ -143,7 +138,7 @@ export async function checkSecrets(
       await workloadSecrets.check({ files: stored, secretEnv }, signal);
     } catch (error) {
       if (!(error instanceof RuntimeError) || error.code !== "invalid") throw error;
-      throw refusal(action, "invalid", `service "${service.name}": ${error.reason}`);
+      throw cannot(action, "invalid", `service "${service.name}": ${error.reason}`);
     }
   }
 }
@@ -227,10 +222,7 @@ function checkContents(contents: readonly Content[], refuse: (reason: string) =>
 
 /** Returns the error for an unknown application. */
 export function notFound(name: string): RuntimeError {
-  return new RuntimeError(
-    "not-found",
-    `Cannot find application "${name.slice(0, 64)}": no application has this name`,
-  );
+  return cannot(`find application "${name.slice(0, 64)}"`, "not-found", "no application has this name");
 }
 
 /**
@@ -238,14 +230,9 @@ export function notFound(name: string): RuntimeError {
  * arrive in any order.
  */
 export function notReceived(action: string, revision: string): RuntimeError {
-  return refusal(
+  return cannot(
     action,
     "unavailable",
     `this node has not received revision ${numberOf(revision)} yet; try again`,
   );
-}
-
-/** Returns the error "Cannot <action>: <reason>". */
-export function refusal(action: string, code: RuntimeErrorCode, reason: string): RuntimeError {
-  return new RuntimeError(code, { action, reason });
 }

@@ -23,8 +23,8 @@ export class MissingConsent extends RuntimeError {
   /** The part of the message that helps to decide, without the flag that gives the consent. */
   readonly explanation: string;
 
-  constructor(message: string, { tag, explanation }: { tag: ErrorTag; explanation: string }) {
-    super("precondition", message, { tag });
+  constructor(action: string, reason: string, { tag, explanation }: { tag: ErrorTag; explanation: string }) {
+    super("precondition", reason, { action, tag });
     this.explanation = explanation;
   }
 }

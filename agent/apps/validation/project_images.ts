@@ -9,7 +9,7 @@ import { isBuilt, parseReference, type Reference, repositoryOf } from "../../../
 import { isAdmin, type Principal } from "../../rpc/principal.ts";
 import { imagesOf } from "../../spec/mounted_images.ts";
 import { builtImage, ownerOfImage } from "../../storage/images/built_images.ts";
-import { refusal } from "./check_application.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /** The service that a spawn request is the template of. */
 interface ServiceOfRequest {
@@ -39,7 +39,7 @@ export function checkProjectImages(
     store.directories.all().get(ownerOfImage(image)!)?.home !== undefined
   );
   if (found === undefined) return;
-  throw refusal(
+  throw cannot(
     `use image "${repositoryOf(found)}"`,
     "denied",
     `it has files of the project "${ownerOfImage(found)}", and belongs to a service of that project; ` +

@@ -9,9 +9,9 @@ import type { Mount } from "../../../proto/gen/cluster/services/api/cluster_pb.t
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { databaseAt, sharedDatabaseReason } from "../../../runtime/volumes/databases.ts";
 import { commonWrites } from "../../spec/directories.ts";
-import { refusal } from "./check_application.ts";
 import { replicaCount } from "../core/releases.ts";
 import { MissingConsent } from "./consent.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /** A mount that contains a database's data directory. */
 interface DatabaseMount {
@@ -39,7 +39,7 @@ export function rejectSharedDatabase(
     if (database === undefined) continue;
     const writers = `${replicaCount(service)} replicas of "${service.name}"`;
     const reason = sharedDatabaseReason(writers, { name: database.name, target });
-    throw refusal(action, "precondition", reason);
+    throw cannot(action, "precondition", reason);
   }
 }
 
@@ -65,7 +65,8 @@ export function rejectUndeclaredWriters(
     problems.join(", and ")
   }. That can corrupt the data, unless the program is made for several writers`;
   throw new MissingConsent(
-    `Cannot ${action} without consent: ${risk}; if it is, add --yes (in the API, allows_shared_writes)`,
+    `${action} without consent`,
+    `${risk}; if it is, add --yes (in the API, allows_shared_writes)`,
     { tag: "shared-writes", explanation: `${risk}.` },
   );
 }

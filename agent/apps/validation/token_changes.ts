@@ -8,10 +8,10 @@ import type { MountSources } from "../../../proto/gen/hypercore/v1/origin_pb.ts"
 import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
 import { isRoot, type Principal } from "../../rpc/principal.ts";
 import { tokenProblem } from "../../spec/home/project_home.ts";
-import { refusal } from "./check_application.ts";
 import { changesTemplate, startsReplicas } from "../core/releases.ts";
 import { checkMounts, type StoredMounts } from "./token_mounts.ts";
 import { checkProjectImages } from "./project_images.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /** The client that requests a change of an application, and the kind of change. */
 export interface Author {
@@ -47,7 +47,7 @@ export function checkAuthor(
   if (home === undefined) return;
   const isDeployed = store.record(name)?.isRemoving === false;
   if (isDeployed && !definesServices) return;
-  throw refusal(action, "precondition", tokenProblem(home, { isDeployed }));
+  throw cannot(action, "precondition", tokenProblem(home, { isDeployed }));
 }
 
 /**
@@ -107,5 +107,5 @@ export function checkTokenSources(
 
 /** Throws `denied` unless a client is root on this node. */
 export function requireRoot(client: Principal | undefined, action: string): void {
-  if (!isRoot(client)) throw refusal(action, "denied", "only root on the node can do that, without a token");
+  if (!isRoot(client)) throw cannot(action, "denied", "only root on the node can do that, without a token");
 }

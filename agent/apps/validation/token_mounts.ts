@@ -7,7 +7,7 @@
 import { posix } from "node:path";
 import type { Mount, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppFolders, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
 import { isPublicPath } from "../../../runtime/volumes/names.ts";
 import { isAdmin, isRoot, type Principal } from "../../rpc/principal.ts";
@@ -16,7 +16,6 @@ import { hiddenPaths, isHidden } from "../../spec/home/hidden_paths.ts";
 import { mountName } from "../../spec/home/mount_sources.ts";
 import { controlsProject, hostPathOf, limitsTokens } from "../../spec/home/project_home.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
-import { refusal } from "./check_application.ts";
 import { checkProjectImages } from "./project_images.ts";
 
 /** Matches paths through kernel symlinks that can lead anywhere, such as /proc/1/root. */
@@ -64,7 +63,7 @@ export function checkMounts(
     ) ?? template!.files.find(({ record }) => folders.home === undefined && isCopyOfHome(record, byName));
     if (excess === undefined) continue;
     const subject = mountName({ service: name, target: excess.target });
-    throw refusal(
+    throw cannot(
       action,
       "denied",
       `${subject} mounts more of a node's files than root's latest deployment; deploy that service as root on the node`,
@@ -91,7 +90,7 @@ function checkProjectFiles(
   const found = mounts.find((mount) => reachesProject(mount, all))?.source ??
     files.find(({ record }) => isCopyOfHome(record, byName))?.record;
   if (found === undefined) return;
-  throw refusal(
+  throw cannot(
     `use "${found.slice(0, 256)}"`,
     "denied",
     "it has files of a project, which tokens cannot access; run this as root on the node",
@@ -113,7 +112,7 @@ export function checkMountRole(
     mounts.some(({ type, source, readOnly }) => type === "bind" && source === "/" && readOnly)
   ) {
     const reason = "it can read the cluster's keys; use a token with the role admin";
-    throw refusal("use a service that mounts /", "denied", reason);
+    throw cannot("use a service that mounts /", "denied", reason);
   }
   if (folders.trustsTokens) return;
   const all = [folders, ...store.directories.all().values()];
@@ -123,11 +122,9 @@ export function checkMountRole(
     return all.some(({ home }) => home !== undefined && controlsProject(hostPathOf(mount, folders)!, home));
   });
   if (found === undefined) return;
-  throw new RuntimeError(
-    "denied",
-    `Cannot use a service that writes to its node's files at ${found.target}: that counts as a host privilege; ` +
-      'use a token with the role admin, or have root run "hypercore up --trust-tokens"',
-  );
+  const why = "that counts as a host privilege; " +
+    'use a token with the role admin, or have root run "hypercore up --trust-tokens"';
+  throw cannot(`use a service that writes to its node's files at ${found.target}`, "denied", why);
 }
 
 /**
@@ -154,7 +151,7 @@ export function checkEntry(
   checkProjectFiles({ mounts: further, files: [] }, { store, client });
   const withdrawn = further.find((mount) => limitsTokens(folders) && isOfNode(mount, folders));
   if (withdrawn === undefined) return;
-  throw refusal(
+  throw cannot(
     `use "${withdrawn.source.slice(0, 256)}"`,
     "denied",
     "root's latest deployment does not mount it; run this as root on the node",

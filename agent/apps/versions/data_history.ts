@@ -62,9 +62,9 @@ export class DataHistory {
     if (risks.length === 0 || acceptsLaterData || (isDryRun && !isPreview)) return risks;
     const explanation =
       `If you have a backup of the earlier data, restore it first with "${commandLine`hypercore backup restore ${application} --at TIME`}".`;
-    const message = `Cannot ${action}: ${risks.join("; ")}. ${explanation} ` +
+    const reason = `${risks.join("; ")}. ${explanation} ` +
       "Otherwise, accept the present data with --yes (in the API, acceptsLaterData)";
-    throw new MissingConsent(message, { tag: "later-data", explanation });
+    throw new MissingConsent(action, reason, { tag: "later-data", explanation });
   }
 
   /** Stores the images that have started so far. The caller must hold the application's lock. */

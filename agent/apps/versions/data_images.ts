@@ -5,12 +5,12 @@ import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
 import type { AppStore } from "../store/app_store.ts";
-import { refusal } from "../validation/check_application.ts";
 import { imageOf, isRecorded, type RunImage } from "../core/image_versions.ts";
 import { desiredReplicas } from "../core/situation.ts";
 import type { DataHistory } from "./data_history.ts";
 import type { ImageVersionRecords } from "./image_version_records.ts";
 import { stopReason } from "./image_advice.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 export interface DataImagesOptions {
   store: Pick<AppStore, "record" | "releases">;
@@ -132,7 +132,7 @@ export class DataImages {
     const reason =
       `a restore has left "${service}" stopped, because the backup was made with another image. ` +
       `Deploy the earlier image with "hypercore up", or run "${commandLine`hypercore start ${application}/${service}`}" to start the present one`;
-    throw refusal(action, "precondition", reason);
+    throw cannot(action, "precondition", reason);
   }
 
   /**

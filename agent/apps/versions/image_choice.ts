@@ -1,12 +1,11 @@
 import type { Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isAdmin, type Principal } from "../../rpc/principal.ts";
 import { needsAdmin } from "../../spec/host/host_privileges.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
 import type { Images } from "../../storage/images/images.ts";
 import { distrustOf, pinIfPrivileged } from "../../storage/images/privileged_images.ts";
-import { refusal } from "../validation/check_application.ts";
 import {
   isPullDue,
   keptDigest,
@@ -211,10 +210,9 @@ export class ImageChoice {
       deployed.imageDigest === template!.imageDigest;
     const reason = isKept ? undefined : await distrustOf(template!, this.#options);
     if (reason === undefined) return;
-    const message =
-      `Cannot ${action}: service "${name}" has host privileges or Docker's socket, but ${reason}. ` +
+    const why = `service "${name}" has host privileges or Docker's socket, but ${reason}. ` +
       "Build or load the image yourself, or accept it with --yes (in the API, trustsLoadedImages)";
-    throw new RuntimeError("precondition", message, { tag: "untrusted-image" });
+    throw cannot(action, "precondition", why, { tag: "untrusted-image" });
   }
 
   async #requirePresent({ name, template }: Service, action: string): Promise<string> {
@@ -223,7 +221,7 @@ export class ImageChoice {
     if (image !== undefined) return image.digest;
     const reason = `service "${name}" never pulls its image, and "${wanted}" is not here; ` +
       `send it with "hypercore image push", or deploy with --pull missing`;
-    throw refusal(action, "precondition", reason);
+    throw cannot(action, "precondition", reason);
   }
 }
 
@@ -246,7 +244,7 @@ function requirePull(
   const remedy = updated === undefined
     ? 'add "--pull missing" to use the image that the cluster has'
     : `give the image as ${imageRef}@${kept} to use the version that the cluster has`;
-  throw refusal(
+  throw cannot(
     action,
     "precondition",
     `${imageRef} could not be pulled (${reason}); try again, or ${remedy}`,

@@ -4,9 +4,9 @@ import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
 import type { ImageRecords, NamedImage } from "../../storage/images/image_records.ts";
-import { refusal } from "../validation/check_application.ts";
 import { keptDigest } from "../core/image_versions.ts";
 import { ignoreFullQuota } from "./image_version_records.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /** The records of the images that clients have built or loaded. */
 export type LoadedImages = Pick<ImageRecords, "get" | "resolve" | "list" | "put">;
@@ -83,7 +83,7 @@ export class LoadedImageChoice {
     if (!keepsBuilds || !isBuild(imageRef)) return isNewer ? latestDigest : deployed || latestDigest;
     if (deployed !== "" || isNewer) return deployed || latestDigest;
     const state = latest === undefined ? "was never built" : "was rolled back";
-    throw refusal(
+    throw cannot(
       action,
       "precondition",
       `the image of service "${name}" ${state}; deploy without --no-build`,

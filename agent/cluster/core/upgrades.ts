@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "./cluster_core.ts";
 import type { NodeSummary } from "./reads.ts";
 import { TAG } from "./tags.ts";
@@ -50,9 +50,7 @@ export function requireUpgraded(
 ): void {
   const outdated = membersBelow(core, level);
   if (outdated.length === 0) return;
-  throw new RuntimeError(
-    "precondition",
-    `Cannot ${action}: ${feature} needs a newer release of Hypercore on every node; first upgrade ` +
-      outdated.map(({ name }) => name).sort().join(", "),
-  );
+  const reason = `${feature} needs a newer release of Hypercore on every node; first upgrade ` +
+    outdated.map(({ name }) => name).sort().join(", ");
+  throw cannot(action, "precondition", reason);
 }

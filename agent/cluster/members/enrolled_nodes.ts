@@ -7,7 +7,7 @@ import {
   type MemberRecord,
   MemberRecordSchema,
 } from "../../../proto/gen/hypercore/v1/member_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { DENIED_PREFIX, MEMBER_PREFIX, PROXY_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import { NO_VERSION, type Records, type RecordStore } from "../records/records.ts";
@@ -169,7 +169,7 @@ export class EnrolledNodes {
     const reason = found.length === 0
       ? `no member has this name or id; see "hypercore node list"`
       : `it could be any of ${found.map(({ id }) => id).join(", ")}; give the id`;
-    throw new RuntimeError("not-found", `Cannot find node "${nameOrId.slice(0, 128)}": ${reason}`);
+    throw cannot(`find node "${nameOrId.slice(0, 128)}"`, "not-found", reason);
   }
 
   /**
@@ -233,7 +233,7 @@ export class EnrolledNodes {
   async createToken({ ttlMs, uses }: { ttlMs: number; uses: number }): Promise<JoinToken> {
     const { records, nowMs } = this.#options;
     const refuse = (code: "precondition" | "exhausted", reason: string) =>
-      new RuntimeError(code, `Cannot create a join token: ${reason}`);
+      cannot("create a join token", code, reason);
     if (!this.isEnforced) {
       throw refuse("precondition", "this cluster has no secret; join with: agent --join ADDRESS");
     }
@@ -267,10 +267,7 @@ export class EnrolledNodes {
   /** Removes a join token. Throws `not-found` if there is no valid token with this id. */
   async removeToken(id: string): Promise<void> {
     if (this.#token(id) === undefined) {
-      throw new RuntimeError(
-        "not-found",
-        `Cannot remove join token "${id.slice(0, 40)}": there is none with this id`,
-      );
+      throw cannot(`remove join token "${id.slice(0, 40)}"`, "not-found", "there is none with this id");
     }
     await this.#remove(id);
   }

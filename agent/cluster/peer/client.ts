@@ -7,7 +7,7 @@ import {
   type Transport,
 } from "@connectrpc/connect";
 import { createGrpcTransport } from "@connectrpc/connect-node";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { mapError } from "../../../runtime/lib/streams.ts";
 import { errorOfCall, unreachable } from "./errors.ts";
 import type { PeerAddress } from "./handshake/dial.ts";
@@ -197,7 +197,7 @@ export class PeerClients implements AsyncDisposable {
     const idle = [...this.#sessions.values()].find(({ isBusy }) => !isBusy);
     if (idle === undefined) {
       const reason = `this node is already calling ${this.#limits.openPeers} other nodes, which is the limit`;
-      throw new RuntimeError("exhausted", `Cannot reach node "${this.#nameOf(nodeId)}": ${reason}`, {
+      throw cannot(`reach node "${this.#nameOf(nodeId)}"`, "exhausted", reason, {
         nodes: [this.#nameOf(nodeId)],
       });
     }

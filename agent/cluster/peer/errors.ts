@@ -1,7 +1,7 @@
 import type { DescMethod } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { ExecStartFailureSchema } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
-import { namesAction, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
+import { cannot, namesAction, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import { AGENT_ERROR_HEADER } from "../../../runtime/lib/error_tags.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { HandshakeError } from "./handshake/messages.ts";
@@ -18,8 +18,7 @@ export interface FailedCall {
 
 /** Creates the error for an unreachable node. */
 export function unreachable(node: string, reason: string, options?: ErrorOptions): RuntimeError {
-  const message = `Cannot reach node "${node}": ${reason}`;
-  return new RuntimeError("unavailable", message, { ...options, nodes: [node] });
+  return cannot(`reach node "${node}"`, "unavailable", reason, { ...options, nodes: [node] });
 }
 
 /**
@@ -36,7 +35,7 @@ export function errorOfCall(error: unknown, { node, method, signal }: FailedCall
     method.name.replace(/([a-z])([A-Z])/g, "$1 $2").toLowerCase();
   if (signal?.aborted) {
     const cause = signal.reason ?? error;
-    return new RuntimeError("canceled", `Cannot ${verb} on node "${node}": canceled`, { cause });
+    return cannot(`${verb} on node "${node}"`, "canceled", "canceled", { cause });
   }
   const [parts] = failure.findDetails(ErrorPartsSchema);
   const isWhole = parts !== undefined || namesAction(failure.rawMessage);
@@ -46,15 +45,17 @@ export function errorOfCall(error: unknown, { node, method, signal }: FailedCall
     return unreachable(node, connectionReason(failure), { cause: error });
   }
   if (failure.code === Code.DeadlineExceeded && !isTheirs) {
-    const message = `Cannot ${verb} on node "${node}": it did not respond in time`;
-    return new RuntimeError("timeout", message, { cause: error, nodes: [node] });
+    const reason = "it did not respond in time";
+    return cannot(`${verb} on node "${node}"`, "timeout", reason, { cause: error, nodes: [node] });
   }
   const message = isWhole ? failure.rawMessage : `Cannot ${verb} on node "${node}": ${failure.rawMessage}`;
   const [start] = failure.findDetails(ExecStartFailureSchema);
   if (start?.exitCode === 126 || start?.exitCode === 127) {
     return new ExecStartError(message, start.exitCode, { cause: error });
   }
-  return new RuntimeError(CODES[failure.code] ?? "failed", parts ?? message, { cause: error, nodes: [node] });
+  const { action, reason = message, field, value } = parts ?? {};
+  const options = { action, field, value, cause: error, nodes: [node] };
+  return new RuntimeError(CODES[failure.code] ?? "failed", reason, options);
 }
 
 /** Returns the reason of a connection failure for error messages, such as "connection refused". */

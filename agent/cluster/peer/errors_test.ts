@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { createClient, createRouterTransport } from "@connectrpc/connect";
 import { StatsService } from "../../../proto/gen/hypercore/v1/stats_pb.ts";
 import { nodesOf } from "../../../runtime/lib/error_tags.ts";
-import { bareReason, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { bareReason, cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { toConnectError } from "../../rpc/errors.ts";
 import { invalid } from "../../spec/invalid.ts";
@@ -44,14 +44,16 @@ Deno.test("an error names the called node, and the nodes that this one could not
 Deno.test("an error without parts, or too long to send them, keeps its code and its message", async () => {
   const long = { action: "move it", reason: "x".repeat(2_000) };
   for (const text of ["Cannot move it: it is busy", long]) {
-    const sent = new RuntimeError("unavailable", text);
+    const sent = typeof text === "string"
+      ? new RuntimeError("unavailable", text)
+      : cannot(text.action, "unavailable", text.reason);
     const error = await received(sent);
     assert.deepEqual([error.code, error.action, bareReason(error)], [sent.code, undefined, sent.message]);
   }
 });
 
 Deno.test("a reason keeps the action if another action has failed than the caller's own", async () => {
-  const error = await received(new RuntimeError("failed", { action: "pull it", reason: "it is gone" }));
+  const error = await received(cannot("pull it", "failed", "it is gone"));
   assert.equal(bareReason(error, "pull it"), "it is gone");
   assert.equal(bareReason(error, "move it"), "Cannot pull it: it is gone");
 });

@@ -1,5 +1,5 @@
 import type { Record } from "../../../proto/gen/hypercore/v1/record_pb.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { Batch } from "./core/batch.ts";
 import { RANGE_TOMBSTONE_PREFIX, RangeTombstone, tombstonesToCompact } from "./core/range_tombstone.ts";
@@ -202,7 +202,7 @@ export class RecordStore implements Records, AsyncDisposable {
 
   async remove(key: string): Promise<void> {
     if (key.startsWith(DENIED_PREFIX)) {
-      throw new RuntimeError("invalid", `Cannot remove record "${key}": a revocation is permanent`);
+      throw cannot(`remove record "${key}"`, "invalid", "a revocation is permanent");
     }
     if (this.table.get(key)?.value === undefined) return;
     await this.#write(key, {});
@@ -243,7 +243,7 @@ export class RecordStore implements Records, AsyncDisposable {
   open(record: StoredRecord): Uint8Array {
     if (record.isSealed) return unseal(record as SignedRecord, this.#options.keys);
     if (record.value !== undefined) return record.value;
-    throw new RuntimeError("not-found", `Cannot decrypt record "${record.key}": it was removed`);
+    throw cannot(`decrypt record "${record.key}"`, "not-found", "it was removed");
   }
 
   read<T>(record: StoredRecord, decode: (value: Uint8Array) => T): T | undefined {
@@ -475,7 +475,7 @@ export class RecordStore implements Records, AsyncDisposable {
     try {
       await this.#append(batch.entries);
     } catch (cause) {
-      const error = new RuntimeError("failed", `Cannot store records: ${reasonOf(cause)}`, { cause });
+      const error = cannot("store records", "failed", reasonOf(cause), { cause });
       for (const { reject } of decided) reject(error);
       return;
     }
@@ -554,7 +554,7 @@ function refusal(
   code: "invalid" | "precondition" | "exhausted",
   { key, reason }: { key: string; reason: string },
 ): RuntimeError {
-  return new RuntimeError(code, `Cannot store record "${key.slice(0, 256)}": ${reason}`);
+  return cannot(`store record "${key.slice(0, 256)}"`, code, reason);
 }
 
 /** Listeners for changes of records. Each listener is registered for a key prefix. */

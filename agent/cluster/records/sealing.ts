@@ -1,6 +1,6 @@
 import { createCipheriv, createDecipheriv, hkdfSync, randomBytes } from "node:crypto";
 import { sha256 } from "../../../runtime/lib/digests.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import type { RecordVersion, SignedRecord } from "./core/record.ts";
 
 const NONCE_BYTES = 12;
@@ -133,7 +133,7 @@ function decrypt(
     const reason = value === undefined
       ? "it was removed"
       : "this node does not have the key that decrypts it";
-    throw new RuntimeError("unavailable", `Cannot decrypt record "${key}": ${reason}`);
+    throw cannot(`decrypt record "${key}"`, "unavailable", reason);
   }
   let content: Uint8Array;
   try {
@@ -142,7 +142,7 @@ function decrypt(
       throw new Error("its value does not match its signature");
     }
   } catch (cause) {
-    throw new RuntimeError("failed", `Cannot decrypt record "${key}": ${reasonOf(cause)}`, { cause });
+    throw cannot(`decrypt record "${key}"`, "failed", reasonOf(cause), { cause });
   }
   return content;
 }

@@ -14,7 +14,7 @@ import {
   SetSecretRequestSchema,
 } from "../../../proto/gen/hypercore/v1/secret_pb.ts";
 import type { Credentials } from "../../../runtime/image/auth.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { RecordStore } from "../records/records.ts";
 import { changes, clientApi, OWN_DATA, READ } from "../../rpc/access.ts";
@@ -116,7 +116,7 @@ function secretService(
       const problem = scope && scopeProblem(listFor(scope), { name, bytes: value.length });
       if (problem !== undefined) {
         const reason = `the scope "${scope!.name}" ${problem}; remove unused ones`;
-        throw new RuntimeError("exhausted", `Cannot set secret "${name.slice(0, 64)}": ${reason}`);
+        throw cannot(`set secret "${name.slice(0, 64)}"`, "exhausted", reason);
       }
       await secrets.set(name, value);
       return {};
@@ -141,12 +141,10 @@ function secretService(
       if (all.length > 0) {
         const users = visible(all, scopeOf(context));
         const more = users.length > MAX_NAMED_USERS ? ` and ${users.length - MAX_NAMED_USERS} more` : "";
-        throw new RuntimeError(
-          "precondition",
-          `Cannot remove secret "${name}": it is used by ${
-            users.slice(0, MAX_NAMED_USERS).join(", ") || "a workload outside this token's scope"
-          }${more}`,
-        );
+        const reason = `it is used by ${
+          users.slice(0, MAX_NAMED_USERS).join(", ") || "a workload outside this token's scope"
+        }${more}`;
+        throw cannot(`remove secret "${name}"`, "precondition", reason);
       }
       await secrets.remove(name);
       return {};

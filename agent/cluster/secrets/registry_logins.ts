@@ -1,6 +1,6 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { RegistryCredentialsSchema } from "../../../proto/gen/hypercore/v1/secret_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { Credentials } from "../../../runtime/image/mod.ts";
 import { parseRegistry } from "../../../runtime/image/reference.ts";
 import type { Records } from "../records/records.ts";
@@ -56,7 +56,7 @@ export class RegistryLogins {
     const { username, password } = login;
     const registry = parseRegistry(login.registry);
     const refuse = (code: "invalid" | "exhausted", reason: string) => {
-      throw new RuntimeError(code, `Cannot log in to registry "${registry}": ${reason}`);
+      throw cannot(`log in to registry "${registry}"`, code, reason);
     };
     if (username === "" || username.length > MAX_USER_LENGTH || /[:\p{Cc}]/u.test(username)) {
       refuse("invalid", "the user name is empty, too long, or has a colon or control character");
@@ -80,10 +80,7 @@ export class RegistryLogins {
   async remove(text: string): Promise<string> {
     const registry = parseRegistry(text);
     if (this.#records.get(registryKey(registry)) === undefined) {
-      throw new RuntimeError(
-        "not-found",
-        `Cannot log out of registry "${registry}": the cluster has no credentials for it`,
-      );
+      throw cannot(`log out of registry "${registry}"`, "not-found", "the cluster has no credentials for it");
     }
     await this.#records.remove(registryKey(registry));
     return registry;

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { excerpt } from "../../../runtime/lib/text.ts";
 import { isSecretName, SECRET_NAME_RULE, SECRET_PREFIX, secretKey } from "../../spec/secrets.ts";
 import type { Records } from "../records/records.ts";
@@ -40,7 +40,7 @@ export class SecretRecords {
    */
   async set(name: string, value: Uint8Array): Promise<void> {
     const refuse = (code: "invalid" | "exhausted", reason: string) => {
-      throw new RuntimeError(code, `Cannot set secret "${printable(name)}": ${reason}`);
+      throw cannot(`set secret "${printable(name)}"`, code, reason);
     };
     if (!isSecretName(name)) refuse("invalid", SECRET_NAME_RULE);
     if (value.length === 0) refuse("invalid", "its value is empty");
@@ -57,7 +57,7 @@ export class SecretRecords {
   /** Removes a secret. Throws `not-found` if it does not exist. */
   async remove(name: string): Promise<void> {
     if (!isSecretName(name) || this.#records.get(secretKey(name)) === undefined) {
-      throw new RuntimeError("not-found", `Cannot remove secret "${printable(name)}": it does not exist`);
+      throw cannot(`remove secret "${printable(name)}"`, "not-found", "it does not exist");
     }
     await this.#records.remove(secretKey(name));
   }

@@ -1,5 +1,5 @@
 import type { RamFile } from "../../../runtime/engine.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { secretKey, secretNameOf, type SecretSources } from "../../spec/secrets.ts";
@@ -79,7 +79,7 @@ export class WorkloadSecrets {
     const reason = name === undefined
       ? `its file "${key}" does not exist`
       : `there is no secret "${name}" (${commandLine`hypercore secret set ${name}`})`;
-    throw new RuntimeError("invalid", { action: "start the workload", reason });
+    throw cannot("start the workload", "invalid", reason);
   }
 }
 
@@ -93,7 +93,7 @@ function keysOf({ files, secretEnv }: SecretSources): string[] {
  */
 function textOf(value: Uint8Array, { variable, name }: { variable: string; name: string }): string {
   const refuse = (reason: string): never => {
-    throw new RuntimeError("invalid", { action: `set variable "${variable}" to secret "${name}"`, reason });
+    throw cannot(`set variable "${variable}" to secret "${name}"`, "invalid", reason);
   };
   if (value.length > MAX_SECRET_ENV_BYTES) refuse(`it has more than ${MAX_SECRET_ENV_BYTES} bytes`);
   if (value.includes(0)) refuse("it contains a NUL character");

@@ -11,7 +11,7 @@ import {
   type WorkloadState,
   WorkloadStateSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { domainsOverlap, publishedDomains } from "../../spec/domain.ts";
 import { failoverOf } from "../../spec/failover.ts";
@@ -110,16 +110,17 @@ export class ClusterView {
       case "found":
         return found.instances[0];
       case "ambiguous":
-        throw new RuntimeError(
+        throw cannot(
+          `find workload "${idOrName}"`,
           "not-found",
-          `Cannot find workload "${idOrName}": it could be any of ${found.ids.join(", ")}`,
+          `it could be any of ${found.ids.join(", ")}`,
         );
       case "none": {
         const names = service ? suggestedNames(this.#core.list(), service) : [];
         const reason = names.length === 0
           ? "no such id or name in the cluster"
           : `application "${service!.application}" has ${names.join(", ")}`;
-        throw new RuntimeError("not-found", `Cannot find workload "${idOrName}": ${reason}`);
+        throw cannot(`find workload "${idOrName}"`, "not-found", reason);
       }
     }
   }
@@ -136,11 +137,8 @@ export class ClusterView {
   #latestRun(idOrName: string): ListedInstance {
     const run = this.runsOf(this.#options.schedules.find(idOrName)!.id).at(-1);
     if (run !== undefined) return run;
-    throw new RuntimeError(
-      "not-found",
-      `Cannot find a run of schedule "${idOrName}": it has none; ` +
-        `"${commandLine`hypercore list ${idOrName}`}" shows when the next one is due`,
-    );
+    const reason = `it has none; "${commandLine`hypercore list ${idOrName}`}" shows when the next one is due`;
+    throw cannot(`find a run of schedule "${idOrName}"`, "not-found", reason);
   }
 
   /**
@@ -234,10 +232,7 @@ export class ClusterView {
     const nodes = this.#core.nodes();
     const found = nodes.find(({ id }) => id === node) ?? nodes.find(({ name }) => name === node);
     if (found !== undefined) return found;
-    throw new RuntimeError(
-      "not-found",
-      `Cannot find node "${node.slice(0, 128)}": no node has this name or id`,
-    );
+    throw cannot(`find node "${node.slice(0, 128)}"`, "not-found", "no node has this name or id");
   }
 
   nodeName(nodeId: string): string {
@@ -294,10 +289,8 @@ export function findReplica(
   const services = new Set(found.map(({ workload }) => workload.sourceRequest!.replica!.service));
   if (services.size > 1) {
     const names = suggestedNames(listed, { application: text }).join(", ");
-    throw new RuntimeError(
-      "not-found",
-      `Cannot use application "${text}" as a workload: name one of its services, ${names}`,
-    );
+    const reason = `name one of its services, ${names}`;
+    throw cannot(`use application "${text}" as a workload`, "not-found", reason);
   }
   const [first, ...others] = found;
   return others.reduce((best, each) => isBetter(each, best, isServing) ? each : best, first);

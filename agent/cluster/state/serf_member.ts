@@ -15,7 +15,7 @@ import {
   type SerfListener,
   type Transport,
 } from "../../../gossip/mod.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, wrapError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { HostPort } from "../../config.ts";
 import type { PeerLocation } from "../peer/mod.ts";
@@ -229,7 +229,7 @@ export class SerfMember implements AsyncDisposable {
     try {
       return await this.#serf.join(addresses, { signal });
     } catch (error) {
-      throw new RuntimeError("unavailable", reasonOf(error), { cause: error });
+      throw wrapError(error, "unavailable");
     }
   }
 
@@ -290,7 +290,7 @@ export class SerfMember implements AsyncDisposable {
     try {
       return await this.#serf.query(name, options);
     } catch (error) {
-      throw new RuntimeError("invalid", reasonOf(error), { cause: error });
+      throw wrapError(error, "invalid");
     }
   }
 
@@ -324,16 +324,14 @@ export class SerfMember implements AsyncDisposable {
   ): Promise<void> {
     const member = this.#serf.member(name);
     if (member === undefined) {
-      throw new RuntimeError("not-found", `Cannot make node "${name}" leave: no member has this name`);
+      throw cannot(`make node "${name}" leave`, "not-found", "no member has this name");
     }
     // Refuse to force out a live member. It would refute the leave, so there would be no lasting effect,
     // except that with `prune` it would be missing from the member list for a while. A stale member (one
     // without heartbeats) may be forced out: it has failed, although Serf has not noticed that yet.
     if (member.status === "alive" && !isStale) {
-      throw new RuntimeError(
-        "precondition",
-        `Cannot make node "${name}" leave: it is alive; run "hypercore node leave" on it`,
-      );
+      const reason = 'it is alive; run "hypercore node leave" on it';
+      throw cannot(`make node "${name}" leave`, "precondition", reason);
     }
     await this.#serf.forceLeave(name, { prune });
   }
@@ -345,9 +343,7 @@ export class SerfMember implements AsyncDisposable {
 
   manageKeys(operation: "list" | "install" | "use" | "remove", key?: Uint8Array): Promise<KeyResult> {
     if (operation === "list") return this.#serf.listKeys();
-    if (key === undefined) {
-      throw new RuntimeError("invalid", `Cannot ${operation} a gossip key: none is given`);
-    }
+    if (key === undefined) throw cannot(`${operation} a gossip key`, "invalid", "none is given");
     if (operation === "install") return this.#serf.installKey(key);
     return operation === "use" ? this.#serf.useKey(key) : this.#serf.removeKey(key);
   }
@@ -418,7 +414,7 @@ export class SerfMember implements AsyncDisposable {
     try {
       work();
     } catch (error) {
-      throw new RuntimeError("invalid", reasonOf(error), { cause: error });
+      throw wrapError(error, "invalid");
     }
   }
 }

@@ -1,5 +1,5 @@
 import { type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
 import { MAX_LISTING_BYTES } from "../../../runtime/network/nft.ts";
 import { ROUTE_PROTOCOL } from "../../../runtime/network/tunnel/routes.ts";
@@ -30,7 +30,7 @@ export async function hostRoutes(run: RunCommand = runCommand): Promise<HostRout
     timeoutMs: TIMEOUT_MS,
     maxOutputBytes: MAX_LISTING_BYTES,
   });
-  if (code !== 0) throw new RuntimeError("failed", `Cannot list the machine's routes: ${stderr.trim()}`);
+  if (code !== 0) throw cannot("list the machine's routes", "failed", stderr.trim());
   return (JSON.parse(stdout) as ListedRoute[]).flatMap(
     ({ dst, type, table, dev, gateway, protocol }): HostRoute[] => {
       if (dev === "lo" || dev?.startsWith(INTERFACE_PREFIX) || protocol === `${ROUTE_PROTOCOL}`) return [];

@@ -8,7 +8,7 @@
 import { isIPv4 } from "node:net";
 import { Mutex } from "async-mutex";
 import { overlaps, prefixOf } from "../../../runtime/lib/cidr.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { networkSize } from "../../../runtime/lib/ipv4.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { addressCount, cidrsOf, DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
@@ -173,15 +173,10 @@ export class Subnets {
   claimFurther(): Promise<string> {
     const { nodeId, own, records, log } = this.#options;
     return this.#changing.runExclusive(async () => {
-      if (this.#isMoving) {
-        throw new RuntimeError("unavailable", "Cannot get an address: the node is changing its subnet");
-      }
+      if (this.#isMoving) throw cannot("get an address", "unavailable", "the node is changing its subnet");
       const { max, remedy } = this.supply;
       if (max <= addressCount(this.#ownSubnets)) {
-        throw new RuntimeError(
-          "exhausted",
-          `Cannot get an address: all ${max} of the node are in use; ${remedy}`,
-        );
+        throw cannot("get an address", "exhausted", `all ${max} of the node are in use; ${remedy}`);
       }
       const claim = records.choose(this.#ownRequest());
       await own.add(claim);

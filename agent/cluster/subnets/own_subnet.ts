@@ -1,6 +1,6 @@
 import { systemRandom } from "../../../gossip/mod.ts";
 import { prefixOf } from "../../../runtime/lib/cidr.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
 import { parseSubnet, parseVirtualNetwork } from "../../../runtime/network/subnet.ts";
 import type { AgentConfig } from "../../config.ts";
@@ -151,10 +151,8 @@ export async function checkSubnetSettings(config: AgentConfig, all: readonly Hos
   const cidr = subnet ?? (given && stored?.cidr);
   const reason = cidr && describeOverlap(parseSubnet(cidr).cidr, { routes: [], virtualNetwork });
   if (reason !== undefined) {
-    throw new RuntimeError(
-      "invalid",
-      `Cannot use subnet "${cidr}": ${reason}; choose another --subnet or --virtual-network`,
-    );
+    const why = `${reason}; choose another --subnet or --virtual-network`;
+    throw cannot(`use subnet "${cidr}"`, "invalid", why);
   }
   if (pool === undefined) return;
   // Check the subnet pool for overlaps only with the main routing table. Otherwise a VPN, whose routes in

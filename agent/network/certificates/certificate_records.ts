@@ -9,7 +9,7 @@ import {
   CertificateOrderRecordSchema,
   DomainCertificateRecordSchema,
 } from "../../../proto/gen/hypercore/v1/certificate_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { AccountKey } from "./acme/account_key.ts";
@@ -73,10 +73,7 @@ export class CertificateRecords {
     { chain, key }: { chain: string; key: Uint8Array },
   ): Promise<StoredRecord> {
     if (!hasKey(chain, key)) {
-      throw new RuntimeError(
-        "failed",
-        `Cannot use the certificate for "${name}": it does not match its private key`,
-      );
+      throw cannot(`use the certificate for "${name}"`, "failed", "it does not match its private key");
     }
     const value = toBinary(
       DomainCertificateRecordSchema,

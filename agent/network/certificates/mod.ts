@@ -14,7 +14,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/certificate_pb.ts";
 import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Preview } from "../../../proto/gen/hypercore/v1/preview_pb.ts";
-import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { TAG } from "../../cluster/core/tags.ts";
@@ -294,7 +294,7 @@ export class Certificates implements Feature {
   /** Throws `not-found` if no workload has the domain, and `precondition` if no node has a certificate authority. */
   #requireRenewable(domain: string): void {
     const refuse = (code: RuntimeErrorCode, reason: string) =>
-      new RuntimeError(code, `Cannot renew the certificate of "${domain}": ${reason}`);
+      cannot(`renew the certificate of "${domain}"`, code, reason);
     if (!this.#domains.has(domain)) {
       throw refuse("not-found", "no workload has this domain on port 80 or 443");
     }
@@ -306,15 +306,15 @@ export class Certificates implements Feature {
    * `failed` if the authority rejects the change.
    */
   async #replaceKey(): Promise<{ account: string; refusal: string }> {
-    const action = "Cannot replace the key of the account";
+    const action = "replace the key of the account";
     if (this.#orders === undefined) {
       const reason = this.#hasAuthority()
         ? "this agent has no certificate authority; run this command on a node whose agent has --acme"
         : this.#withoutAuthority();
-      throw new RuntimeError("precondition", `${action}: ${reason}`);
+      throw cannot(action, "precondition", reason);
     }
     return await this.#orders.accounts.replaceKey().catch((cause) => {
-      throw new RuntimeError("failed", `${action}: ${reasonOf(cause)}`, { cause });
+      throw cannot(action, "failed", reasonOf(cause), { cause });
     });
   }
 }

@@ -7,7 +7,7 @@
  */
 import { isIP } from "node:net";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { readIfExists, removeAll, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { FloatingAddress } from "../../../runtime/network/floating/contract.ts";
 import { LanAddress } from "../../../runtime/network/floating/mod.ts";
@@ -62,10 +62,8 @@ export async function checkIngress(
   }
   const problem = command && await runIngressCommand(command, { args: ["check"] });
   if (!problem) return;
-  throw new RuntimeError(
-    "precondition",
-    `Cannot use the entry command "${command}": ${problem}; correct the program, or --entry-command`,
-  );
+  const reason = `${problem}; correct the program, or --entry-command`;
+  throw cannot(`use the entry command "${command}"`, "precondition", reason);
 }
 
 /**
@@ -81,9 +79,6 @@ export async function requireUnused(address: string, lan: FloatingAddress): Prom
 }
 
 function refusal(address: string, problem: string): RuntimeError {
-  return new RuntimeError(
-    "precondition",
-    `Cannot use the floating address "${address}": ${problem}; choose an unused address of the nodes' LAN, ` +
-      "or in a cloud use --entry-command",
-  );
+  const reason = `${problem}; choose an unused address of the nodes' LAN, or in a cloud use --entry-command`;
+  return cannot(`use the floating address "${address}"`, "precondition", reason);
 }

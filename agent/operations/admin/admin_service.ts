@@ -10,7 +10,7 @@ import {
   type QueryRequest,
 } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { Channel } from "../../../runtime/lib/channel.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -98,9 +98,7 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
     },
     async leave() {
       const blocker = await options.leaveBlocker();
-      if (blocker !== undefined) {
-        throw new RuntimeError("precondition", `Cannot leave the cluster: ${blocker}`);
-      }
+      if (blocker !== undefined) throw cannot("leave the cluster", "precondition", blocker);
       await membership.leave();
       setTimeout(options.stop, LEAVE_ANSWER_MS);
       return {};
@@ -111,12 +109,9 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
       return {};
     },
     sendEvent({ name, payload, coalesce }) {
-      if (name === "") throw new RuntimeError("invalid", "Cannot send the event: it needs a name");
+      if (name === "") throw cannot("send the event", "invalid", "it needs a name");
       if (name.startsWith("hypercore_")) {
-        throw new RuntimeError(
-          "invalid",
-          `Cannot send event "${name}": names that begin with hypercore_ are reserved`,
-        );
+        throw cannot(`send event "${name}"`, "invalid", "names that begin with hypercore_ are reserved");
       }
       membership.broadcast(name, payload, { coalesce });
       return {};
@@ -124,10 +119,8 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
     async createJoinToken({ ttlMs, uses }) {
       if (ttlMs < 1n || ttlMs > MAX_TOKEN_TTL_MS || uses < 1 || uses > MAX_TOKEN_USES) {
         const limits = `${MAX_TOKEN_TTL_MS} ms and ${MAX_TOKEN_USES} uses`;
-        throw new RuntimeError(
-          "invalid",
-          `Cannot create a join token: its lifetime and uses must be positive, and at most ${limits}`,
-        );
+        const reason = `its lifetime and uses must be positive, and at most ${limits}`;
+        throw cannot("create a join token", "invalid", reason);
       }
       const token = await enrolled.createToken({ ttlMs: Number(ttlMs), uses });
       const { address } = membership.self;
@@ -163,7 +156,7 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
       if (rttMs !== undefined) return { rttMs };
       const away = pair.find(({ status }) => status !== "alive");
       const reason = away === undefined ? "it has not been measured yet" : `"${away.name}" is ${away.status}`;
-      throw new RuntimeError("unavailable", `Cannot tell the round-trip time to "${from}": ${reason}`);
+      throw cannot(`tell the round-trip time to "${from}"`, "unavailable", reason);
     },
     async reachability(_request, { signal }) {
       const { members, acks, missing } = await membership.serf.reachability({ signal });
@@ -210,12 +203,10 @@ function memberMessage(
 }
 
 function checkAddresses(addresses: readonly string[]): string[] {
-  if (addresses.length === 0) throw new RuntimeError("invalid", "Cannot join: no address is given");
+  if (addresses.length === 0) throw cannot("join", "invalid", "no address is given");
   if (addresses.length > MAX_JOIN_ADDRESSES) {
-    throw new RuntimeError(
-      "invalid",
-      `Cannot join: ${addresses.length} addresses are given, at most ${MAX_JOIN_ADDRESSES} are allowed`,
-    );
+    const reason = `${addresses.length} addresses are given, at most ${MAX_JOIN_ADDRESSES} are allowed`;
+    throw cannot("join", "invalid", reason);
   }
   return addresses.map((address) => {
     try {
@@ -225,13 +216,7 @@ function checkAddresses(addresses: readonly string[]): string[] {
       }
       return join.address;
     } catch (error) {
-      throw new RuntimeError(
-        "invalid",
-        `Cannot join "${address.slice(0, 100)}": ${(error as Error).message}`,
-        {
-          cause: error,
-        },
-      );
+      throw cannot(`join "${address.slice(0, 100)}"`, "invalid", (error as Error).message, { cause: error });
     }
   });
 }
@@ -242,12 +227,9 @@ async function* query(
   { signal }: HandlerContext,
 ): AsyncGenerator<MessageInitShape<typeof QueryEventSchema>> {
   const { name, payload, nodes, tags, requestAck, relayFactor, timeoutMs } = request;
-  if (name === "") throw new RuntimeError("invalid", "Cannot send the query: it needs a name");
+  if (name === "") throw cannot("send the query", "invalid", "it needs a name");
   if (timeoutMs > MAX_QUERY_MS) {
-    throw new RuntimeError(
-      "invalid",
-      `Cannot accept timeout_ms "${timeoutMs}": the maximum is ${MAX_QUERY_MS}`,
-    );
+    throw cannot(`accept timeout_ms "${timeoutMs}"`, "invalid", `the maximum is ${MAX_QUERY_MS}`);
   }
   for (const node of nodes) known(membership, node);
   const events = new Channel<MessageInitShape<typeof QueryEventSchema>>("query answers");
@@ -274,10 +256,7 @@ async function* query(
 async function manageKeys(options: AdminServiceOptions, { operation, key }: ManageKeysRequest) {
   const { membership } = options;
   if (!membership.isEncrypted) {
-    throw new RuntimeError(
-      "precondition",
-      `Cannot ${operation} gossip keys: this cluster runs without encryption`,
-    );
+    throw cannot(`${operation} gossip keys`, "precondition", "this cluster runs without encryption");
   }
   if (operation === "show") {
     const keys = membership.keys.map((each, i) => ({
@@ -295,7 +274,7 @@ async function manageKeys(options: AdminServiceOptions, { operation, key }: Mana
     );
   }
   if (operation !== "list" && options.enrolled.isEnforced) {
-    throw new RuntimeError("precondition", `Cannot ${operation} a gossip key: ${KEY_CHANGE_REFUSAL}`);
+    throw cannot(`${operation} a gossip key`, "precondition", KEY_CHANGE_REFUSAL);
   }
   const bytes = operation === "list" ? undefined : keyBytes(operation, key);
   if (operation === "remove") await checkHeld(membership, bytes!.toBase64());
@@ -317,7 +296,7 @@ async function checkHeld(membership: SerfMember, key: string): Promise<void> {
   // Ask them.
   const { keys } = await membership.manageKeys("list");
   if (keys.has(key)) return;
-  throw new RuntimeError("not-found", "Cannot remove the gossip key: no member that responds has this key");
+  throw cannot("remove the gossip key", "not-found", "no member that responds has this key");
 }
 
 /**
@@ -348,14 +327,12 @@ function keyBytes(operation: string, key: string): Uint8Array {
   try {
     return parseGossipKey(key);
   } catch (error) {
-    throw new RuntimeError("invalid", `Cannot ${operation} the gossip key: ${(error as Error).message}`, {
-      cause: error,
-    });
+    throw cannot(`${operation} the gossip key`, "invalid", (error as Error).message, { cause: error });
   }
 }
 
 function known(membership: SerfMember, name: string): ClusterMember {
   const member = membership.named(name);
   if (member !== undefined) return member;
-  throw new RuntimeError("not-found", `Cannot find node "${name.slice(0, 100)}": no member has this name`);
+  throw cannot(`find node "${name.slice(0, 100)}"`, "not-found", "no member has this name");
 }

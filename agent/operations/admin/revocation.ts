@@ -1,4 +1,4 @@
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
@@ -100,7 +100,7 @@ export class Revocation {
   ): Promise<Revoked> {
     const { enrolled, keyring, records, requestRecords, membership, log } = this.#options;
     const refuse = (reason: string) =>
-      new RuntimeError("precondition", `Cannot revoke node "${nameOrId.slice(0, 128)}": ${reason}`);
+      cannot(`revoke node "${nameOrId.slice(0, 128)}"`, "precondition", reason);
     if (keyring === undefined || !enrolled.isEnforced) {
       throw refuse(
         "this cluster does not use join tokens, so every node that takes part in gossip is a member",
@@ -161,8 +161,7 @@ export class Revocation {
    */
   async rotate(gossipKey: Uint8Array): Promise<string[]> {
     const { keyring } = this.#options;
-    const refuse = (reason: string) =>
-      new RuntimeError("precondition", `Cannot rotate the cluster's keys: ${reason}`);
+    const refuse = (reason: string) => cannot("rotate the cluster's keys", "precondition", reason);
     if (keyring === undefined) throw refuse("this cluster runs without encryption, so it has no keys");
     return await this.#alone(refuse, () => distributeKeys(this.#options, { keyring, gossipKey }));
   }

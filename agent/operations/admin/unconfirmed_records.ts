@@ -1,5 +1,5 @@
 import type { Unconfirmed } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { SignedRecord, StoredRecord } from "../../cluster/records/core/record.ts";
@@ -65,13 +65,13 @@ export class UnconfirmedRecords {
     if (inForce !== undefined) {
       const reason =
         "it is not quarantined, and workloads may be using it; remove or replace it with the command that created it";
-      throw new RuntimeError("precondition", `Cannot discard "${inForce.item.subject}": ${reason}`);
+      throw cannot(`discard "${inForce.item.subject}"`, "precondition", reason);
     }
     const quarantined = chosen.filter(({ item }) => item.suspended);
     for (const { item, records } of quarantined) {
       const { discardRefusal } = subjectOf(records[0], this.#options);
       if (discardRefusal === undefined) continue;
-      throw new RuntimeError("precondition", `Cannot discard "${item.subject}": ${discardRefusal}`);
+      throw cannot(`discard "${item.subject}"`, "precondition", discardRefusal);
     }
     await Promise.all(
       quarantined.flatMap(({ records }) => records).map(({ key }) => this.#options.records.remove(key)),
@@ -81,8 +81,7 @@ export class UnconfirmedRecords {
 
   #of(node: string): Found[] {
     const { everyone, revoked } = this.#options.enrolled;
-    const refuse = (reason: string) =>
-      new RuntimeError("not-found", `Cannot find node "${node.slice(0, 128)}": ${reason}`);
+    const refuse = (reason: string) => cannot(`find node "${node.slice(0, 128)}"`, "not-found", reason);
     const named = new Set(everyone.filter(({ name }) => name === node).map(({ id }) => id));
     const all = this.#all();
     const byId = all.filter(({ nodeId }) => nodeId === node);
@@ -136,7 +135,7 @@ function choose(
     return found.filter(({ item }) => subjects.length === 0 || subjects.includes(item.subject));
   }
   const reason = `"${commandLine`hypercore node review ${node.slice(0, 128)}`}" does not list it`;
-  throw new RuntimeError("not-found", `Cannot ${action} "${unknown.slice(0, 300)}": ${reason}`);
+  throw cannot(`${action} "${unknown.slice(0, 300)}"`, "not-found", reason);
 }
 
 /**

@@ -7,7 +7,7 @@
 
 import type { ServiceImpl } from "@connectrpc/connect";
 import { AlertService } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
@@ -80,7 +80,7 @@ function alertService(
   const getWebhook = () => {
     const webhook = records.webhook();
     if (webhook === undefined) {
-      throw new RuntimeError("not-found", `Cannot find a webhook: set one with "hypercore webhook set"`);
+      throw cannot("find a webhook", "not-found", 'set one with "hypercore webhook set"');
     }
     return {
       afterSeconds: webhook.afterSeconds,
@@ -93,10 +93,7 @@ function alertService(
     getWebhook,
     async setWebhook(webhook, { signal }) {
       if (!/^https?:$/.test(URL.parse(webhook.url)?.protocol ?? "")) {
-        throw new RuntimeError(
-          "invalid",
-          "Cannot set the webhook: give a URL that begins with https:// or http://",
-        );
+        throw cannot("set the webhook", "invalid", "give a URL that begins with https:// or http://");
       }
       await post(webhook.url, { payload: payloadOf([], origin()), signal });
       await records.setWebhook(webhook);

@@ -1,7 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import { FindingSchema } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { groupSimilar, someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { type Headcount, isMajority } from "../../cluster/core/rank.ts";
 import { type Alert, causeOf } from "./alert_plan.ts";
@@ -172,8 +172,10 @@ export async function post(
   let status = await statusOf(url, { body: payload, node, signal });
   if (BAD_BODY.includes(status)) status = await statusOf(url, { body: { text }, node, signal });
   if (status >= 200 && status < 300) return;
-  const message = `Cannot call the webhook: the server responds with status ${status}`;
-  throw new (BUSY.includes(status) ? RuntimeError : RejectedMessageError)("precondition", message);
+  const Failure = BUSY.includes(status) ? RuntimeError : RejectedMessageError;
+  throw new Failure("precondition", `the server responds with status ${status}`, {
+    action: "call the webhook",
+  });
 }
 
 /** Posts JSON, and returns the response's status. `node` is this node's name, for errors. */
@@ -182,7 +184,7 @@ async function statusOf(
   { body, node, signal }: { body: Partial<Payload>; node: string; signal: AbortSignal },
 ): Promise<number> {
   using deadline = new AbortScope([signal], { timeoutMs: TIMEOUT_MS, ignoresStalls: true });
-  const failure = (reason: string) => new RuntimeError("precondition", `Cannot call the webhook: ${reason}`);
+  const failure = (reason: string) => cannot("call the webhook", "precondition", reason);
   const response = await fetch(url, {
     method: "POST",
     headers: { "content-type": "application/json", "user-agent": "hypercore" },

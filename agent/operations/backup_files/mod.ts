@@ -14,7 +14,7 @@ import {
   type BackupFilesRequest,
   BackupFilesRequestSchema,
 } from "../../../proto/gen/hypercore/v1/backup_files_pb.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError, wrapError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { counted } from "../../../runtime/lib/progress.ts";
 import type { AppStore } from "../../apps/store/app_store.ts";
@@ -101,7 +101,7 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
         const reason = `${
           innerMounts[0]
         } inside this path is a separate volume; copy that volume and ${volume}:${path} separately`;
-        throw new RuntimeError("precondition", `Cannot read "${placeOf(request)}" from a backup: ${reason}`);
+        throw cannot(`read "${placeOf(request)}" from a backup`, "precondition", reason);
       }
       const snapshot = await selectBackup({ volume, request, scope: scopeOf(context), signal }, options);
       checkPath({ volume: snapshot.volume, path, isRecursive: true }, {
@@ -145,13 +145,11 @@ async function selectBackup(
   if (!isOnNodes && ids.length === 1 && volumeRecords.get(volume) === undefined) {
     const reason =
       "no workload or volume has this name; outside the project's directory, name a service as APP/SERVICE";
-    throw new RuntimeError("not-found", `Cannot find "${volume.slice(0, 128)}": ${reason}`);
+    throw cannot(`find "${volume.slice(0, 128)}"`, "not-found", reason);
   }
   return await restorer.openSnapshot(volume, choice).catch((cause) => {
     if (!hasTarget || !(cause instanceof RuntimeError) || cause.code !== "not-found") throw cause;
-    throw new RuntimeError("not-found", `${cause.message}; add --offsite to read from the offsite backups`, {
-      cause,
-    });
+    throw wrapError(cause, "not-found", { suffix: "; add --offsite to read from the offsite backups" });
   });
 }
 
@@ -169,8 +167,13 @@ function unreadable(
   { snapshot, cause }: { snapshot: ReadableSnapshot; cause: unknown },
 ): RuntimeError {
   const at = new Date(snapshot.atMs).toISOString();
-  const message = `Cannot read "${placeOf(request)}" from the backup of ${at}: ${reasonOf(cause)}`;
-  return new RuntimeError(cause instanceof RuntimeError ? cause.code : "failed", message, { cause });
+  const reason = reasonOf(cause);
+  return cannot(
+    `read "${placeOf(request)}" from the backup of ${at}`,
+    cause instanceof RuntimeError ? cause.code : "failed",
+    reason,
+    { cause },
+  );
 }
 
 function placeOf({ source, path }: BackupFilesRequest): string {

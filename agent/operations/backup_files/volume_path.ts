@@ -2,7 +2,7 @@
 
 import { posix } from "node:path";
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isWithin } from "../../../runtime/lib/paths.ts";
 import { anonymousName } from "../../../runtime/volumes/generated_names.ts";
 import { nearest } from "../../spec/directory_volumes.ts";
@@ -41,7 +41,7 @@ export interface Sources {
 export function findVolumePath(given: { source: string; path: string }, sources: Sources): VolumePath {
   const { source } = given;
   const refuse = (code: RuntimeError["code"], reason: string) =>
-    new RuntimeError(code, `Cannot find "${`${source}:${given.path}`.slice(0, 256)}" in a backup: ${reason}`);
+    cannot(`find "${`${source}:${given.path}`.slice(0, 256)}" in a backup`, code, reason);
   if (!given.path.startsWith("/") || given.path.includes("\0") || given.path.length > MAX_PATH_LENGTH) {
     throw refuse("invalid", `the path must be absolute, with at most ${MAX_PATH_LENGTH} characters`);
   }

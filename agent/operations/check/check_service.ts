@@ -1,7 +1,7 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { CheckResponse, LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { scopeOf } from "../../rpc/principal.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { ownApplication, type Scope } from "../../rpc/scope.ts";
 import type { ClusterCheck, Report } from "./cluster_check.ts";
 import { downNodes } from "./core/outage.ts";
@@ -89,8 +89,6 @@ function reportFilterOf(
  */
 export function checkedApplication(request: { application: string }, scope: Scope): void {
   if (request.application !== "") return ownApplication(request, scope);
-  throw new RuntimeError(
-    "denied",
-    'Cannot check the cluster: this token has a scope; name one of its applications, as in "hypercore check APP"',
-  );
+  const reason = 'this token has a scope; name one of its applications, as in "hypercore check APP"';
+  throw cannot("check the cluster", "denied", reason);
 }

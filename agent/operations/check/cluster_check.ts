@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { AppStates } from "../../apps/status/app_states.ts";
 import { reportedInstance } from "../../cluster/core/reported_instance.ts";
 import type { DomainNetwork } from "../../network/certificates/domain_check.ts";
@@ -142,10 +142,7 @@ export class ClusterCheck {
       sources: this.#options,
     };
     if (!isKnown(facts)) {
-      throw new RuntimeError(
-        "not-found",
-        `Cannot check "${name.slice(0, 64)}": no application or workload has this name`,
-      );
+      throw cannot(`check "${name.slice(0, 64)}"`, "not-found", "no application or workload has this name");
     }
     const [nodes] = await Promise.all([
       this.#probes.ofWorkloads(snapshot, { workloads, signal }),

@@ -6,7 +6,7 @@ import {
   type StoredEvent,
   type StoredIncident,
 } from "../../../proto/gen/hypercore/v1/history_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { type ClientApi, clientApi } from "../../rpc/access.ts";
 import { scopeOf } from "../../rpc/principal.ts";
 import { all, rules, type Scope } from "../../rpc/scope.ts";
@@ -68,10 +68,8 @@ function historyService(store: Store, { apps, owners }: Sources): ServiceImpl<ty
     },
     async listEvents({ names, sinceMs, untilMs, limit }, context) {
       if (names.length > MAX_EVENT_NAMES) {
-        throw new RuntimeError(
-          "invalid",
-          `Cannot list the events of ${names.length} names: give at most ${MAX_EVENT_NAMES}`,
-        );
+        const reason = `give at most ${MAX_EVENT_NAMES}`;
+        throw cannot(`list the events of ${names.length} names`, "invalid", reason);
       }
       // Enforce the maximum age of events here, because old events are removed from the history file only
       // when it is full.

@@ -5,7 +5,7 @@ import {
   type SearchLogsResponseSchema,
 } from "../../../proto/gen/hypercore/v1/log_pb.ts";
 import { AbortScope, allDone } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { MAX_SEARCH_LENGTH } from "../../../runtime/lib/wording/log_text.ts";
 import { isUnimplemented } from "../../rpc/errors.ts";
@@ -32,7 +32,7 @@ export async function searchLogs(request: SearchLogsRequest, options: Options): 
   const { names, text, before, untilMs = Infinity } = request;
   if (text.length > MAX_SEARCH_LENGTH || /[\r\n]/.test(text)) {
     const reason = `the text must be one line of at most ${MAX_SEARCH_LENGTH} characters`;
-    throw new RuntimeError("invalid", `Cannot search the log: ${reason}`);
+    throw cannot("search the log", "invalid", reason);
   }
   const followingMs = BigInt(Date.now());
   const selection = await Selection.resolve(names, options);

@@ -1,5 +1,5 @@
 import { applicationOf } from "../../../runtime/contract/logs.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { runsOf } from "../../cluster/state/scheduled_runs.ts";
@@ -209,7 +209,7 @@ export class Selection {
       : slot === undefined
       ? "it has no replicas"
       : "its service has no such replica";
-    throw new RuntimeError("not-found", `Cannot read the log of "${empty}": ${reason}`);
+    throw cannot(`read the log of "${empty}"`, "not-found", reason);
   }
 
   /**
@@ -289,5 +289,5 @@ function includes(text: string, replica: string): boolean {
 
 function checkCount({ length }: readonly string[]): void {
   if (length > 0 && length <= MAX_LOG_NAMES) return;
-  throw new RuntimeError("invalid", `Cannot read logs: give 1 to ${MAX_LOG_NAMES} names, not ${length}`);
+  throw cannot("read logs", "invalid", `give 1 to ${MAX_LOG_NAMES} names, not ${length}`);
 }

@@ -6,7 +6,7 @@ import {
   type RestoreAbandonedRequest,
 } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
@@ -160,7 +160,7 @@ export class NodeLoss {
    */
   async plan(names: readonly string[], signal: AbortSignal): Promise<LossPlan> {
     const { snapshots, recordSync, core, nodeId } = this.#options;
-    if (names.length === 0) throw new RuntimeError("invalid", "Cannot declare nodes lost: none is named");
+    if (names.length === 0) throw cannot("declare nodes lost", "invalid", "none is named");
     const witnesses = core.lockManagers("lost", MAX_WITNESSES).filter((id) => id !== nodeId);
     // Fetch records from other nodes first, because the lost nodes' last changes may not have reached this
     // node.
@@ -597,19 +597,14 @@ export async function restoreAbandoned(
   for (const [id, atMs] of Object.entries(times)) {
     const known = registers.records.get(id);
     if (known === undefined) {
-      throw new RuntimeError(
-        "not-found",
-        `Cannot restore volume "${id.slice(0, 40)}": this node does not know the volume yet; try again`,
-      );
+      const reason = "this node does not know the volume yet; try again";
+      throw cannot(`restore volume "${id.slice(0, 40)}"`, "not-found", reason);
     }
     const { value: register, isCurrent } = await registers.read(known);
     if (!isCurrent) throw noMajority(register);
     if (register.holder === nodeId && register.copyId !== "") continue;
     if (register.holder === "" || register.copyId !== "") {
-      throw new RuntimeError(
-        "precondition",
-        `Cannot restore volume "${register.name}": it has changed meanwhile`,
-      );
+      throw cannot(`restore volume "${register.name}"`, "precondition", "it has changed meanwhile");
     }
     const choice = { atMs: Number(atMs), signal };
     const backup = offsiteIds.includes(id)
@@ -662,9 +657,12 @@ export async function endMove(
   await handover.acceptAbandoned(known().map(({ name }) => name), { from, isKept });
   const missed = isKept ? known().find(({ holder }) => holder !== nodeId) : undefined;
   if (missed !== undefined) {
-    const message =
-      `Cannot switch volume "${missed.name}" to the copy from its unfinished move: the volume has changed meanwhile`;
-    throw new RuntimeError("precondition", message);
+    const reason = "the volume has changed meanwhile";
+    throw cannot(
+      `switch volume "${missed.name}" to the copy from its unfinished move`,
+      "precondition",
+      reason,
+    );
   }
   await manager.decideMove(id);
 }

@@ -9,7 +9,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { AppStore } from "../../apps/store/app_store.ts";
@@ -170,7 +170,7 @@ export class Coordinator implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#closing.abort(new RuntimeError("canceled", "Cannot go on with the backup: the agent is stopping"));
+    this.#closing.abort(cannot("go on with the backup", "canceled", "the agent is stopping"));
     await this.#polling;
     await this.#lock.idle();
     await this.#late.cancel();
@@ -263,7 +263,7 @@ export class Coordinator implements AsyncDisposable {
       if (problems.length > 0) {
         const reasons = [...problems, ...lostSnapshots === undefined ? [] : [lostSnapshots]];
         const Failure = written.pending.size > 0 ? LateVolumes : RuntimeError;
-        throw new Failure("failed", `Cannot complete the offsite backup: ${reasons.join("; ")}`);
+        throw new Failure("failed", reasons.join("; "), { action: "complete the offsite backup" });
       }
       // If the repository was damaged, check it again, because the damaged backups may have just expired.
       const damage = written.damage && await repository.check();
@@ -545,9 +545,7 @@ async function repair(
     await repository.mark(mark);
     await repository.forget(snapshots.filter(({ tags }) => tags.includes("mark")).map(({ id }) => id));
   } catch (cause) {
-    throw new RuntimeError("failed", `Cannot repair the damaged offsite target: ${reasonOf(cause)}`, {
-      cause,
-    });
+    throw cannot("repair the damaged offsite target", "failed", reasonOf(cause), { cause });
   }
 }
 

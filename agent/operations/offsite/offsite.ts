@@ -1,7 +1,7 @@
 import type { SavedVolume, SetOffsiteRequest } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import type { Principal } from "../../rpc/principal.ts";
 import { checkNewVolumeName, checkVolumeRole } from "../../storage/volumes/managed_directory_access.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists, isDirectory, isUnusedDirectory } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { UNDECODED, UNDECODED_REASON } from "../../../runtime/lib/text_files/decode.ts";
@@ -394,7 +394,7 @@ export class Offsite {
 const NO_BACKUP = "it has no offsite backup";
 
 function notRestored(name: string, reason: string): RuntimeError {
-  return new RuntimeError("not-found", `Cannot restore volume "${name.slice(0, 128)}": ${reason}`);
+  return cannot(`restore volume "${name.slice(0, 128)}"`, "not-found", reason);
 }
 
 function findVolume(
@@ -408,7 +408,7 @@ function findVolume(
   if (meant.length === 1) return { id: meant[0], name: nameOrId };
   if (meant.length > 1) {
     const reason = `several volumes have had this name; give the id ${meant.join(" or ")}`;
-    throw new RuntimeError("precondition", `Cannot restore volume "${nameOrId}": ${reason}`);
+    throw cannot(`restore volume "${nameOrId}"`, "precondition", reason);
   }
   const hint = ids.length === 0
     ? ""

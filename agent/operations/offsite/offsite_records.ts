@@ -5,7 +5,7 @@ import {
   type OffsiteSettings,
   OffsiteSettingsSchema,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
 import { OFFSITE_SETTINGS } from "../../storage/backups/backup_records.ts";
 import type { Target } from "./target.ts";
@@ -57,7 +57,7 @@ export class OffsiteRecords {
    * `action` follows "Cannot" in the message.
    */
   requireConfirmed(action: string): void {
-    if (this.isQuarantined) throw new RuntimeError("precondition", `Cannot ${action}: ${QUARANTINED}`);
+    if (this.isQuarantined) throw cannot(action, "precondition", QUARANTINED);
   }
 
   /**
@@ -67,10 +67,7 @@ export class OffsiteRecords {
   required(action: string): Settings {
     const settings = this.settings();
     if (settings !== undefined) return settings;
-    throw new RuntimeError(
-      "not-found",
-      `Cannot ${action}: no offsite target is set; "backup offsite set TARGET" sets one`,
-    );
+    throw cannot(action, "not-found", 'no offsite target is set; "backup offsite set TARGET" sets one');
   }
 
   /** Stores the settings. Quarantined settings stay quarantined. */

@@ -7,7 +7,7 @@ import {
   OffsiteTargetSchema,
   type SavedCluster,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { forwarded, principalOf, scopeOf } from "../../rpc/principal.ts";
@@ -122,17 +122,13 @@ export function offsiteService(options: OffsiteServiceOptions): ServiceImpl<type
       context,
     ) {
       if (isReadOnly && !allowsSecondRun) {
-        throw new RuntimeError(
-          "precondition",
-          "Cannot recover: the applications and schedules would run beside those of the real cluster; " +
-            "confirm that with --yes, or with the field allows_second_run",
-        );
+        const reason = "the applications and schedules would run beside those of the real cluster; " +
+          "confirm that with --yes, or with the field allows_second_run";
+        throw cannot("recover", "precondition", reason);
       }
       if (!(missingImages in ImageDecision)) {
-        throw new RuntimeError(
-          "invalid",
-          `Cannot recover: missing_images has the unknown value ${missingImages}; use a value of ImageDecision`,
-        );
+        const reason = `missing_images has the unknown value ${missingImages}; use a value of ImageDecision`;
+        throw cannot("recover", "invalid", reason);
       }
       const { signal } = context;
       const options = {

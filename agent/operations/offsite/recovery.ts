@@ -9,7 +9,7 @@ import {
   type SavedVolume,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import { endsWithTime, nameWithTime } from "../../../runtime/volumes/names.ts";
@@ -462,7 +462,7 @@ function directoryWarnings(user: string, request: VmSpawnRequest): string[] {
 }
 
 function refusal(code: RuntimeError["code"], reason: string, cause?: unknown): RuntimeError {
-  return new RuntimeError(code, `Cannot recover: ${reason}`, { cause });
+  return cannot("recover", code, reason, { cause });
 }
 
 /**

@@ -1,7 +1,7 @@
 import { randomBytes } from "node:crypto";
 import { posix } from "node:path";
 import type { OffsiteTarget } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { MAX_CREDENTIAL_BYTES } from "./limits.ts";
 
 /**
@@ -56,7 +56,7 @@ export function parseTargetAddress(url: string): TargetAddress {
   const reason = /\/\/[^/]*:.*@|^(s3|rest):.*@/.test(url)
     ? "its address must not contain credentials; give them with --credentials or --ssh-key"
     : "it must be /DIR, s3:https://HOST/BUCKET, sftp:USER@HOST:/DIR or rest:https://HOST/PATH";
-  throw new RuntimeError("invalid", `Cannot use the target: ${reason}`);
+  throw cannot("use the target", "invalid", reason);
 }
 
 /** Checks that a target has the credentials that its kind needs, and no others. Throws `invalid`. */
@@ -98,5 +98,5 @@ export function targetError(
   code: RuntimeError["code"],
   { url, reason, cause }: { url: string; reason: string; cause?: unknown },
 ): RuntimeError {
-  return new RuntimeError(code, `Cannot use target "${url}": ${reason}`, { cause, tag: "offsite-target" });
+  return cannot(`use target "${url}"`, code, reason, { cause, tag: "offsite-target" });
 }

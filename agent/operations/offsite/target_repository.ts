@@ -3,7 +3,7 @@ import { fromJsonString, toJsonString } from "@bufbuild/protobuf";
 import { type SavedCluster, SavedClusterSchema } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { type CommandRequest, OutputTooLong, runCommand } from "../../../runtime/lib/command.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { makeDirectory, removeAll } from "../../../runtime/lib/files.ts";
 import { formatRefusal, INITIAL_OFFSITE_FORMAT } from "../../../runtime/lib/formats.ts";
 import { authorityPaths, outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
@@ -268,9 +268,7 @@ export class TargetRepository implements AsyncDisposable {
       .catch(
         (error) => {
           if (!(error instanceof RuntimeError && error.code === "exhausted")) throw error;
-          throw new RuntimeError("exhausted", "Cannot restore a backup: the disk of this node is full", {
-            cause: error,
-          });
+          throw cannot("restore a backup", "exhausted", "the disk of this node is full", { cause: error });
         },
       );
     await digHoles(writable, this.signal);

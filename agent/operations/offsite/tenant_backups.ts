@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, wrapError } from "../../../runtime/lib/errors.ts";
 import { scopeKey } from "../../spec/scope_names.ts";
 import type { Coordinator } from "./coordinator.ts";
 import { TENANT_BACKUP_PAUSE_MS } from "./limits.ts";
@@ -26,20 +26,16 @@ export class TenantBackups {
     for (const [each, nextMs] of this.#nextMs) if (nextMs <= nowMs) this.#nextMs.delete(each);
     const nextMs = this.#nextMs.get(tenant);
     if (nextMs !== undefined) {
-      throw new RuntimeError(
-        "exhausted",
-        `Cannot start an offsite backup: a scope can start one every ${
-          TENANT_BACKUP_PAUSE_MS / 60_000
-        } minutes; ` +
-          `try again after ${new Date(nextMs).toISOString()}`,
-      );
+      const reason = `a scope can start one every ${TENANT_BACKUP_PAUSE_MS / 60_000} minutes; ` +
+        `try again after ${new Date(nextMs).toISOString()}`;
+      throw cannot("start an offsite backup", "exhausted", reason);
     }
     this.#nextMs.set(tenant, nowMs + TENANT_BACKUP_PAUSE_MS);
     try {
       await this.#coordinator.backUp(signal, tenant);
     } catch (cause) {
       signal.throwIfAborted();
-      return new RuntimeError("failed", reasonOf(cause), { cause, tag: "offsite-target" });
+      return wrapError(cause, "failed", { tag: "offsite-target" });
     }
   }
 }

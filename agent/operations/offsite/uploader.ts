@@ -9,7 +9,7 @@ import {
   type UploadVolumesResponse,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { isDirectory, removeAll } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { intervalText } from "../../../runtime/lib/text.ts";
@@ -96,10 +96,8 @@ export class Uploader implements AsyncDisposable {
   stage(orders: AsyncIterable<JointOrder>, signal: AbortSignal): AsyncIterable<JointReport> {
     const work = async ({ order }: JointOrder, { barrier, signal }: Participant) => {
       if (order.case !== "offsite") {
-        throw new RuntimeError(
-          "invalid",
-          "Cannot take part in the backup: the first message does not describe an offsite backup",
-        );
+        const reason = "the first message does not describe an offsite backup";
+        throw cannot("take part in the backup", "invalid", reason);
       }
       const { label, volumes: names } = order.value;
       let read: Promise<void> | undefined;
@@ -108,10 +106,7 @@ export class Uploader implements AsyncDisposable {
         const group = this.#withShared(names, await this.#held());
         const busy = group.find(({ name }) => this.#late.volumes.has(name));
         if (busy !== undefined) {
-          throw new RuntimeError(
-            "conflict",
-            `Cannot back up volume "${busy.name}": its last backup is still running`,
-          );
+          throw cannot(`back up volume "${busy.name}"`, "conflict", "its last backup is still running");
         }
         const work = async (late: AbortSignal) => {
           using scope = new AbortScope([signal, late]);
@@ -163,7 +158,7 @@ export class Uploader implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#closing.abort(new RuntimeError("canceled", "Cannot go on with the backup: the agent is stopping"));
+    this.#closing.abort(cannot("go on with the backup", "canceled", "the agent is stopping"));
     await this.#lock.idle();
     await this.#late.cancel();
   }
@@ -172,9 +167,7 @@ export class Uploader implements AsyncDisposable {
     { label, signal }: { label: string; signal: AbortSignal },
     work: (session: Session) => Promise<T>,
   ): Promise<T> {
-    if (!isLabel(label)) {
-      throw new RuntimeError("invalid", "Cannot take part in the backup: its label is malformed");
-    }
+    if (!isLabel(label)) throw cannot("take part in the backup", "invalid", "its label is malformed");
     const { dir, resticProcesses, offsiteRecords } = this.#options;
     using scope = new AbortScope([signal, this.#closing.signal]);
     return await this.#lock.run("", async () => {

@@ -3,7 +3,7 @@ import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { minorityReason } from "../../cluster/core/rank.ts";
 import type { ClusterConfig } from "../../config.ts";
-import { refusal } from "../../apps/validation/check_application.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /** Timeout for fetching the latest records from all live members before a purge, in milliseconds. */
 const FETCH_MS = 15_000;
@@ -24,7 +24,7 @@ export async function fetchCurrentRecords(
   { config, core, recordSync, signal }: RecordSources & { signal: AbortSignal },
 ): Promise<void> {
   const refuse = (reason: string, remedy: string) =>
-    refusal(action, "unavailable", `${reason}, so this node cannot tell who else uses the data; ${remedy}`);
+    cannot(action, "unavailable", `${reason}, so this node cannot tell who else uses the data; ${remedy}`);
   if (config.quorum !== "any" && !core.hasMajority) {
     throw refuse(
       minorityReason(core.headcount),

@@ -7,14 +7,14 @@ import {
   type PurgeRequest,
 } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { retry } from "../../../runtime/lib/retry.ts";
 import { isNamedAfter } from "../../../runtime/volumes/names.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { SecretRecords } from "../../cluster/secrets/secret_records.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { isRoot, type OnBehalf, type Principal } from "../../rpc/principal.ts";
-import { checkAppName, refusal } from "../../apps/validation/check_application.ts";
+import { checkAppName } from "../../apps/validation/check_application.ts";
 import { isScheduleOf } from "../../apps/inventory/other_users.ts";
 import type { Apps } from "../../apps/mod.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
@@ -91,7 +91,7 @@ export class Purge {
       await fetchCurrentRecords(action, this.#options);
       const inventory = apps.inventory.of(application);
       if (inventory.isDeployed) {
-        throw refusal(
+        throw cannot(
           action,
           "precondition",
           "it has been deployed again; repeat the command to delete it anyway",

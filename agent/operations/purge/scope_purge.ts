@@ -6,13 +6,12 @@ import {
   PurgeRequestSchema,
   type PurgeScopeRequest,
 } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
 import { ownerOfResource } from "../../../runtime/volumes/names.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
 import { clientName, principalOf } from "../../rpc/principal.ts";
-import { refusal } from "../../apps/validation/check_application.ts";
 import type { Apps } from "../../apps/mod.ts";
 import { isWorkloadName } from "../../spec/mod.ts";
 import { hasScopeSyntax, scopeKey } from "../../spec/scope_names.ts";
@@ -61,7 +60,7 @@ export class ScopePurge {
     const scope = this.#scope;
     const action = `purge the scope "${scope.slice(0, 64)}"`;
     if (!hasScopeSyntax(scope)) {
-      throw refusal(action, "invalid", "give a name, a pattern such as 'shop-*', or both with a comma");
+      throw cannot(action, "invalid", "give a name, a pattern such as 'shop-*', or both with a comma");
     }
     await fetchCurrentRecords(action, this.#options);
     const contents = scopeContents(scope, this.#options);
@@ -69,7 +68,7 @@ export class ScopePurge {
     if (neighbor !== undefined) {
       const remedy =
         `purge that scope instead, or run "${commandLine`hypercore token remove ${neighbor.name}`}"`;
-      throw refusal(
+      throw cannot(
         action,
         "precondition",
         `the token "${neighbor.name}" has the overlapping scope "${neighbor.scope}"; ${remedy}`,
@@ -84,7 +83,7 @@ export class ScopePurge {
     if (dryRun) return { parts, remaining: this.#obstacles(contents) };
     const added = agreed.length === 0 ? undefined : parts.find((what) => !agreed.includes(what));
     if (added !== undefined) {
-      throw refusal(
+      throw cannot(
         action,
         "precondition",
         `the ${added} was not in the confirmed list; nothing was deleted, so try again`,

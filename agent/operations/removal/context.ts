@@ -1,5 +1,5 @@
 import { SuccessorService } from "../../../proto/gen/hypercore/v1/removal_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { DesiredState } from "../../apps/desired_state.ts";
@@ -69,5 +69,5 @@ export async function exchangeRecords(
 
 /** Returns the error for a node removal that is refused. */
 export function refusal(name: string, reason: string, options?: ErrorOptions): RuntimeError {
-  return new RuntimeError("precondition", `Cannot remove node "${name}": ${reason}`, options);
+  return cannot(`remove node "${name}"`, "precondition", reason, options);
 }

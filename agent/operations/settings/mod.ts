@@ -13,7 +13,7 @@ import {
   SettingsPeerService,
   SettingsService,
 } from "../../../proto/gen/hypercore/v1/settings_pb.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
@@ -146,15 +146,15 @@ export class Settings implements Feature {
    */
   async #set({ name, values: given }: SetSettingRequest) {
     const { records, recordSync } = this.options.cluster;
-    const action = `Cannot set "${name.slice(0, 64)}"`;
+    const action = `set "${name.slice(0, 64)}"`;
     if (!isSettingName(name)) {
       const reason = `the settings of the cluster are ${
         SETTING_NAMES.join(", ")
       }; all other flags belong to one agent`;
-      throw new RuntimeError("invalid", `${action}: ${reason}`);
+      throw cannot(action, "invalid", reason);
     }
     const values = await Promise.try(() => parseValues(name, given)).catch((cause) => {
-      throw new RuntimeError("invalid", `${action}: ${reasonOf(cause)}`, { cause });
+      throw cannot(action, "invalid", reasonOf(cause), { cause });
     });
     // Sync the cluster's records with the other members first. Otherwise, an earlier value that this node has
     // not received yet could win over the new value.
@@ -163,9 +163,10 @@ export class Settings implements Feature {
     const taken = base &&
       Iterator.from(this.options.domains()).find((each) => each === base || coversDomain(`*.${base}`, each));
     if (taken) {
-      throw new RuntimeError(
+      throw cannot(
+        action,
         "precondition",
-        `${action}: a workload has the domain "${taken}", but ${base} and the names directly below it would belong to the cluster; ` +
+        `a workload has the domain "${taken}", but ${base} and the names directly below it would belong to the cluster; ` +
           `give the cluster a separate subdomain, such as apps.${base}`,
       );
     }

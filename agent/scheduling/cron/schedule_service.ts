@@ -5,7 +5,7 @@ import {
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CreateScheduleRequest, ScheduleService } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { requireUpgraded } from "../../cluster/core/upgrades.ts";
 import { RAISED_LIMITS_LEVEL, raisedLimitIn } from "../../cluster/state/raised_limits.ts";
@@ -85,10 +85,8 @@ async function createSchedule(
   });
   schedule.request = await pinIfPrivileged(request, context.signal);
   if (schedules.list().length >= MAX_SCHEDULES) {
-    throw new RuntimeError(
-      "exhausted",
-      `Cannot create the schedule: the limit of ${MAX_SCHEDULES} schedules is reached; remove unused ones`,
-    );
+    const reason = `the limit of ${MAX_SCHEDULES} schedules is reached; remove unused ones`;
+    throw cannot("create the schedule", "exhausted", reason);
   }
   const lock = request.name === "" ? undefined : await lockName(request.name, schedule.id, context.signal);
   try {

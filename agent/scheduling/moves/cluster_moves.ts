@@ -5,7 +5,7 @@ import type {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import { signCommand } from "../../trust/beacon/signed_command.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
@@ -557,10 +557,7 @@ export class ClusterMoves {
       if (state === "lost" || hasFailedOver) {
         const name = this.#options.view.nodeName(nodeId);
         const hint = `"hypercore list" shows where the workloads are running now`;
-        throw new RuntimeError(
-          "unavailable",
-          `Cannot finish the move to node "${name}": it became unreachable; ${hint}`,
-        );
+        throw cannot(`finish the move to node "${name}"`, "unavailable", `it became unreachable; ${hint}`);
       }
       if (state === "reachable") return;
       await sleep(HEALTH_POLL_MS, signal);
@@ -665,7 +662,7 @@ export function refusal(
   reason: string,
   options?: ErrorOptions,
 ): RuntimeError {
-  return new RuntimeError(code, { action: moveAction(id), reason }, options);
+  return cannot(moveAction(id), code, reason, options);
 }
 
 /** Returns the action of a {@linkcode refusal}. */

@@ -1,6 +1,6 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { MoveEventSchema } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { nodeSuffix } from "../../../runtime/volumes/names.ts";
 import { type Lock, waitForLock } from "../../cluster/state/locks.ts";
@@ -359,7 +359,7 @@ export const UNUSED =
 export function checkUptime({ minUptimeMs = 0 }: Pick<MoveOptions, "minUptimeMs">): void {
   if (minUptimeMs <= LONGEST_UPTIME_MS) return;
   const reason = `a minimum uptime of ${minUptimeMs} ms is more than ${LONGEST_UPTIME_MS} ms`;
-  throw new RuntimeError("invalid", `Cannot move workloads: ${reason}`);
+  throw cannot("move workloads", "invalid", reason);
 }
 
 function movingTo(nodeName: string | undefined): string {

@@ -1,7 +1,7 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { Channel } from "../../../runtime/lib/channel.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { DurableState, StoredDrain } from "../../cluster/state/durable.ts";
 import type { LocalNode } from "../placement/local_node.ts";
@@ -65,7 +65,7 @@ export class NodeDrain implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort(
-      new RuntimeError("unavailable", "Cannot follow the drain: the node's agent has stopped"),
+      cannot("follow the drain", "unavailable", "the node's agent has stopped"),
     );
     await this.#running;
     for (const client of this.#clients) client.close(this.#closing.signal.reason);
@@ -124,9 +124,7 @@ export class NodeDrain implements AsyncDisposable {
     const { drain } = durable;
     if (drain === undefined) throw uncordonedError();
     // A machine that is shutting down moves its workloads in hand_over.ts, and drains again after its boot.
-    if (local.isClosed) {
-      throw new RuntimeError("unavailable", "Cannot follow the drain: the node is shutting down");
-    }
+    if (local.isClosed) throw cannot("follow the drain", "unavailable", "the node is shutting down");
     using scope = new AbortScope([this.#closing.signal, local.uncordoned]);
     const before = new Map(this.#remaining().map(({ id, generation }) => [id, generation]));
     const started = new Set<string>(), failed = new Set<string>();
@@ -232,5 +230,5 @@ function delayAfter(
 }
 
 function uncordonedError(): RuntimeError {
-  return new RuntimeError("precondition", "Cannot finish the drain: the node was uncordoned meanwhile");
+  return cannot("finish the drain", "precondition", "the node was uncordoned meanwhile");
 }

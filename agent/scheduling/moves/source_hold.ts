@@ -1,7 +1,7 @@
 import type { Client } from "@connectrpc/connect";
 import type { TransferredVolume, TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { MAX_GRACE_MS } from "../../spec/limits.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import { signCommand } from "../../trust/beacon/signed_command.ts";
@@ -137,11 +137,11 @@ export function idsOf(groupMembers: readonly Companion[] = []): string[] {
 
 /** Creates the error of a move that this node cannot receive. */
 export function refusal(id: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot move workload "${id}" to this node: ${reason}`);
+  return cannot(`move workload "${id}" to this node`, "precondition", reason);
 }
 
 function silence(id: string): RuntimeError {
   const reason = `the node that has it has not responded for ${SILENCE_MS / 1_000} s`;
   const hint = "check the load of both nodes and the link between them";
-  return new RuntimeError("unavailable", `Cannot move workload "${id}" to this node: ${reason}; ${hint}`);
+  return cannot(`move workload "${id}" to this node`, "unavailable", `${reason}; ${hint}`);
 }

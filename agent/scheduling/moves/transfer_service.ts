@@ -1,6 +1,6 @@
 import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import type { TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isDirectory } from "../../../runtime/lib/files.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { hasLargeHoles, volumeSize } from "../../../runtime/volumes/file_tools.ts";
@@ -179,7 +179,7 @@ async function movedVolumes(
 }
 
 function groupChanged(id: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", { action: moveAction(id), reason: `${reason}; try again` });
+  return cannot(moveAction(id), "precondition", `${reason}; try again`);
 }
 
 /**
@@ -196,5 +196,5 @@ async function pathsOf(manager: Pick<WorkloadManager, "volumes">, names: readonl
 }
 
 function refusal(name: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot send volume "${name.slice(0, 128)}": ${reason}`);
+  return cannot(`send volume "${name.slice(0, 128)}"`, "precondition", reason);
 }

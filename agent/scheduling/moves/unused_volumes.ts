@@ -1,5 +1,5 @@
 import { TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
@@ -63,5 +63,5 @@ export async function acceptDecided({ store, copies, handover }: NodeVolumes, fr
 }
 
 function refusal(name: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot move volume "${name}": ${reason}`);
+  return cannot(`move volume "${name}"`, "precondition", reason);
 }

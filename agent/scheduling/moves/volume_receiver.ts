@@ -2,7 +2,7 @@ import type { Client } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type TransferredVolume, TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
 import type { Images } from "../../storage/images/images.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { counted, type OnProgress } from "../../../runtime/lib/progress.ts";
 import { FileReceiver, type OpenPass, requireRsync } from "../../../runtime/volumes/rsync.ts";
 import type { BackupCustody } from "../../storage/backups/backup_custody.ts";
@@ -98,10 +98,7 @@ export class VolumeReceiver implements IncomingVolumes {
     const names = volumes.map(({ name }) => name);
     const busy = names.find((name) => this.#receiving.has(name));
     if (busy !== undefined) {
-      throw new RuntimeError(
-        "precondition",
-        `Cannot receive volume "${busy}": it is being copied to this node already`,
-      );
+      throw cannot(`receive volume "${busy}"`, "precondition", "it is being copied to this node already");
     }
     for (const name of names) this.#receiving.add(name);
     try {
@@ -269,7 +266,7 @@ export class VolumeReceiver implements IncomingVolumes {
       } catch (cause) {
         signal.throwIfAborted();
         const code = cause instanceof RuntimeError ? cause.code : "failed";
-        throw new RuntimeError(code, `Cannot copy volume "${name}": ${reasonOf(cause)}`, { cause });
+        throw cannot(`copy volume "${name}"`, code, reasonOf(cause), { cause });
       }
     };
   }

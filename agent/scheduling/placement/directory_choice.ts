@@ -1,6 +1,6 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { FolderRecord } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import {
   commonDirectory,
   hasChosenNode,
@@ -164,5 +164,5 @@ function isSibling(a: DirectoryUser, b: DirectoryUser): boolean {
 }
 
 function refusal(reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot choose a node: ${reason}`);
+  return cannot("choose a node", "precondition", reason);
 }

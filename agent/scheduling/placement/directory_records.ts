@@ -2,7 +2,7 @@ import { createHash } from "node:crypto";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { FolderRecordSchema } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { namedNode, pinnedDirectories } from "../../spec/directories.ts";
@@ -85,8 +85,8 @@ export class DirectoryRecords {
     const take = () => locks.take(`folders/${user.owner}`, "a placement");
     const lock = await takeWithin(take, { timeoutMs: LOCK_WAIT_MS, signal });
     if (lock.kind === "held") {
-      const message = `Cannot choose a node for "${user.owner}": another placement is still in progress`;
-      throw new RuntimeError("unavailable", message);
+      const reason = "another placement is still in progress";
+      throw cannot(`choose a node for "${user.owner}"`, "unavailable", reason);
     }
     stack.defer(() => lock.release(nodeId));
     if (lock.changedOn !== undefined) await recordSync.catchUpAll(lock.changedOn);

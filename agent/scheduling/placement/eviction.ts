@@ -1,6 +1,6 @@
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -91,7 +91,7 @@ export class Evictions {
   async syncRoutes(to: string): Promise<void> {
     const { nodeId, states, manager, discovery } = this.#options;
     if (to !== nodeId && !await states.refresh(to)) {
-      throw new RuntimeError("unavailable", `Cannot route to node "${to.slice(0, 64)}": it does not respond`);
+      throw cannot(`route to node "${to.slice(0, 64)}"`, "unavailable", "it does not respond");
     }
     await Promise.all([manager.syncRoutes(), discovery.settled()]);
   }
@@ -125,7 +125,7 @@ export class Evictions {
         signal,
       });
       if (refusal !== undefined && !endsAnyway()) {
-        throw new RuntimeError("precondition", `Cannot stop this instance of workload "${id}": ${refusal}`);
+        throw cannot(`stop this instance of workload "${id}"`, "precondition", refusal);
       }
     }
     stop();

@@ -12,7 +12,7 @@ import {
 import type { PortAccessRecorder } from "../../network/ports/access/recorder.ts";
 import type { CreateOptions } from "../../../runtime/engine.ts";
 import { isInRepository, parseReference, repositoryOf } from "../../../runtime/image/mod.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Takeovers } from "../../storage/mirrors/takeovers.ts";
 import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
@@ -293,10 +293,10 @@ export class LocalNode {
     const here = this.#active();
     if (here.has(id)) return;
     if (siblings !== undefined && siblings.ids.filter((other) => here.has(other)).length > siblings.max) {
-      throw new RuntimeError("conflict", "Cannot take the workload: another replica has just started here");
+      throw cannot("take the workload", "conflict", "another replica has just started here");
     }
     if (here.size > (maxWorkloads ?? Infinity)) {
-      throw new RuntimeError("conflict", MORE_WORKLOADS, { tag: "offer-outdated" });
+      throw cannot("take the workload", "conflict", MORE_WORKLOADS, { tag: "offer-outdated" });
     }
   }
 
@@ -316,7 +316,7 @@ export class LocalNode {
     if (present === undefined || present.record.generation < generation) {
       this.#checkOpen(options);
       if (core.isStopped(id)) {
-        throw new RuntimeError("precondition", `Cannot start workload "${id}": it was stopped for good`);
+        throw cannot(`start workload "${id}"`, "precondition", "it was stopped for good");
       }
     }
     if (present !== undefined) {
@@ -398,16 +398,14 @@ export class LocalNode {
     // Check that this node has the new replica's runtime only if the replica has data here. A replica without
     // data can start on another node that has the runtime.
     await manager.checkNode(hasData(request) ? request.runtime : undefined).catch((cause) => {
-      const message = `Cannot replace the replica on node "${nodeName}": ${reasonOf(cause)}`;
-      throw new RuntimeError("precondition", message, { cause });
+      throw cannot(`replace the replica on node "${nodeName}"`, "precondition", reasonOf(cause), { cause });
     });
     const { imageRef, imageDigest } = request;
     try {
       const signatures = await manager.requiredSignatures(request);
       if (signatures) await images.ensure(imageRef, { digest: imageDigest || undefined, signatures, signal });
     } catch (cause) {
-      const message = `Cannot check image "${imageRef}" in advance: ${reasonOf(cause)}`;
-      throw new RuntimeError("unavailable", message, { cause });
+      throw cannot(`check image "${imageRef}" in advance`, "unavailable", reasonOf(cause), { cause });
     }
   }
 
@@ -487,7 +485,7 @@ export class LocalNode {
 
   #checkOpen({ isReturning }: Pick<LocalStart, "isReturning"> = {}): void {
     if (this.isCordoned && !isReturning) {
-      throw new RuntimeError("precondition", "Cannot take the workload: the node is cordoned");
+      throw cannot("take the workload", "precondition", "the node is cordoned");
     }
   }
 
@@ -518,7 +516,7 @@ export class LocalNode {
 }
 
 function movingHere(id: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot start workload "${id}": it is moving to this node already`);
+  return cannot(`start workload "${id}"`, "precondition", "it is moving to this node already");
 }
 
 function startOf(

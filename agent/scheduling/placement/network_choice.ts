@@ -1,5 +1,5 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { namedNode, pinnedDirectories } from "../../spec/directories.ts";
 import { joinedService, joinedWorkload } from "../../spec/namespaces.ts";
@@ -39,10 +39,8 @@ export function chooseByNetwork<N extends { id: string }>(
   if (homes.length === 0) return candidates;
   const left = candidates.filter(({ id }) => homes.some(({ nodeId }) => nodeId === id));
   if (left.length > 0) return left;
-  throw new RuntimeError(
-    "precondition",
-    `Cannot choose a node other than "${homes[0].nodeName}": it shares the network of a workload there`,
-  );
+  const reason = "it shares the network of a workload there";
+  throw cannot(`choose a node other than "${homes[0].nodeName}"`, "precondition", reason);
 }
 
 /**
@@ -54,7 +52,7 @@ export function withNetworkOwner(request: VmSpawnRequest, core: Sources["core"])
   if (name === undefined) return request;
   const owner = networkOwner(request, core);
   if (owner !== undefined) return { ...request, networkMode: `container:${owner.workload.id}` };
-  throw new RuntimeError("precondition", `Cannot join the network of "${name}": no reachable node runs it`);
+  throw cannot(`join the network of "${name}"`, "precondition", "no reachable node runs it");
 }
 
 function networkOwner(request: VmSpawnRequest, core: Sources["core"]) {

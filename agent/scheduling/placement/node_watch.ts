@@ -5,7 +5,7 @@
  * @module
  */
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { WITH_GRACE } from "../../cluster/peer/mod.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 
@@ -60,7 +60,7 @@ export async function callWithGrace<T>(
     return await call({ signal: scope.signal, headers: { [WITH_GRACE]: "1" } });
   } catch (cause) {
     if (!lost.signal.aborted) throw cause;
-    throw new RuntimeError("unavailable", `Cannot reach node "${node.name}": it does not respond`, { cause });
+    throw cannot(`reach node "${node.name}"`, "unavailable", "it does not respond", { cause });
   } finally {
     clearInterval(timer);
   }

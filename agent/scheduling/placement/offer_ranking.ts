@@ -16,7 +16,7 @@ import { isVm } from "../../spec/vm.ts";
 import { type Exclusion, exclusionOf, type NodeAttributes } from "../../cluster/state/constraints.ts";
 import { isForeign } from "../../cluster/core/tags.ts";
 import { tieText } from "../../spec/home/home_text.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 
 /** Properties of a placement candidate, as known by gossip. */
 export interface PlacementCandidate extends NodeAttributes {
@@ -368,8 +368,7 @@ export class OfferRanking {
   error(): RuntimeError {
     const { request, candidates } = this.#options;
     const action = `place "${request.name || request.imageRef}"`;
-    const refusal = (reason: string) =>
-      new RuntimeError("exhausted", { action, reason }, { tag: "unplaced" });
+    const refusal = (reason: string) => cannot(action, "exhausted", reason, { tag: "unplaced" });
     if (request.node !== "" && !candidates.some((each) => isCalled(each, request.node))) {
       return refusal(`there is no node "${request.node}"`);
     }

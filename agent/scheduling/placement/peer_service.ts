@@ -2,7 +2,7 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { PeerService, PlaceRequest } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { SpawnEventSchema } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { SignedCalls } from "../../trust/beacon/signed_calls.ts";
 import type { CoreDriver } from "../../cluster/state/core_driver.ts";
 import type { Images } from "../../storage/images/images.ts";
@@ -68,7 +68,7 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
     async standBy({ request, id }, context) {
       signedCalls.require({ call: "PeerService/StandBy", id, generation: 0 }, context);
       if (request === undefined || !ID.test(id)) {
-        throw new RuntimeError("invalid", `Cannot check replica "${id.slice(0, 40)}": no request, or no id`);
+        throw cannot(`check replica "${id.slice(0, 40)}"`, "invalid", "no request, or no id");
       }
       await local.checkReplacement(request, context.signal);
       return {};
@@ -100,14 +100,14 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
     },
     async installKeys({ keys, records }) {
       if (options.keyring === undefined || keys === undefined) {
-        throw new RuntimeError("precondition", "Cannot install keys: this node does not use join tokens");
+        throw cannot("install keys", "precondition", "this node does not use join tokens");
       }
       await options.records.merge(records, { isVouched: true });
       await options.keyring.install(keys);
       // Fail if the received cluster keys are older than this node's. They were not installed, because a
       // revoked node may know them.
       if (options.keyring.supersedes(keys)) {
-        throw new RuntimeError("precondition", "Cannot install keys: this node has newer ones");
+        throw cannot("install keys", "precondition", "this node has newer ones");
       }
       return {};
     },
@@ -120,7 +120,7 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
     },
     lock({ key, token, holder, leaseMs, nodeId }) {
       if ([key, token, holder, nodeId].some((text) => text.length > MAX_LOCK_TEXT)) {
-        throw new RuntimeError("invalid", `Cannot grant lock "${key.slice(0, 40)}": a field is too long`);
+        throw cannot(`grant lock "${key.slice(0, 40)}"`, "invalid", "a field is too long");
       }
       const request = { key, token, holder, leaseMs: Math.min(leaseMs, MAX_LEASE_MS), nodeId };
       return options.locks.handle(request);
@@ -136,10 +136,7 @@ async function* place(
 ): AsyncGenerator<MessageInitShape<typeof SpawnEventSchema>> {
   const { dataFrom, lostNodeId, minUptimeMs, returning, siblings, companions } = options;
   if (request === undefined || !ID.test(id)) {
-    throw new RuntimeError(
-      "invalid",
-      `Cannot place workload "${id.slice(0, 40)}": the request or a valid id is missing`,
-    );
+    throw cannot(`place workload "${id.slice(0, 40)}"`, "invalid", "the request or a valid id is missing");
   }
   const placed = streamProgress((report) =>
     local.start(request, {

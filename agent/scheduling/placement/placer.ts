@@ -12,7 +12,7 @@ import type { CreateOptions } from "../../../runtime/engine.ts";
 import type { PullProgress } from "../../../runtime/image/mod.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { isUncertain, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, isUncertain, RuntimeError, wrapError } from "../../../runtime/lib/errors.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
 import { signCommand } from "../../trust/beacon/signed_command.ts";
@@ -480,7 +480,7 @@ export class Placer {
     if (nodeId === this.#options.nodeId) return local.start(request, options);
     const member = membership.members().get(nodeId);
     if (member === undefined) {
-      throw new RuntimeError("unavailable", `Cannot reach node "${nodeId}": it is no longer a member`);
+      throw cannot(`reach node "${nodeId}"`, "unavailable", "it is no longer a member");
     }
     if (isForeign(member)) return new UpstreamNodes(membership).spawn(member, request, options.signal);
     if (!options.isMove) return this.#startByCall(nodeId, request, options);
@@ -524,10 +524,7 @@ export class Placer {
       if (event.case === "step") options.onStep?.(event.value);
       if (event.case === "result") return event.value;
     }
-    throw new RuntimeError(
-      "unavailable",
-      `Cannot start workload "${options.id}": the node's response ended early`,
-    );
+    throw cannot(`start workload "${options.id}"`, "unavailable", "the node's response ended early");
   }
 }
 
@@ -537,7 +534,7 @@ export class Placer {
  */
 function withReason(error: unknown, reason: string | undefined): unknown {
   if (reason === undefined || !(error instanceof RuntimeError) || isFinal(error)) return error;
-  return new RuntimeError(error.code, `${error.message}; ${reason}`, { cause: error });
+  return wrapError(error, error.code, { suffix: `; ${reason}` });
 }
 
 function lacksImage(error: unknown): boolean {

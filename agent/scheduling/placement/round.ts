@@ -1,7 +1,7 @@
 import type { Random } from "../../../gossip/mod.ts";
 import type { Offer, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError, wrapError } from "../../../runtime/lib/errors.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import { MAX_ASKED } from "../../cluster/core/limits.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
@@ -161,7 +161,7 @@ export class Round {
       const known = { least: options.counts?.least, waiting: options.spread?.waiting, answered };
       this.#ranking = new OfferRanking({ ...ranking, ...known, request: this.#question });
     } catch (error) {
-      throw new RuntimeError("invalid", reasonOf(error), { cause: error });
+      throw wrapError(error, "invalid");
     }
   }
 
@@ -495,5 +495,5 @@ export function plannedGroupMembers({ replica }: VmSpawnRequest, groups: Service
 }
 
 function refusal(reason: string): RuntimeError {
-  return new RuntimeError("exhausted", `Cannot run the services together: ${reason}`);
+  return cannot("run the services together", "exhausted", reason);
 }

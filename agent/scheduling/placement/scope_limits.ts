@@ -7,7 +7,7 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ApiToken, TokenLimits } from "../../../proto/gen/hypercore/v1/token_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { countOf } from "../../../runtime/lib/wording/amounts.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
@@ -135,19 +135,18 @@ export class ScopeLimits {
       for (const { key, limitIn, format, unlimited } of RESOURCES) {
         const limit = limitIn(limits!);
         if (limit === 0) continue;
-        const rule = `Cannot ${action}: the token "${name}" limits "${scope}" to ${format(limit)}`;
+        const rule = `the token "${name}" limits "${scope}" to ${format(limit)}`;
         const open = started.find(({ template }) => unlimited?.matches(template!));
         if (open !== undefined) {
           const remedy = `set ${unlimited!.composeKey} in its Compose file`;
-          return new RuntimeError("denied", `${rule}, so "${open.name}" needs a limit of its own; ${remedy}`);
+          return cannot(action, "denied", `${rule}, so "${open.name}" needs a limit of its own; ${remedy}`);
         }
         const total = others[key] + asked[key];
         if (total <= limit || !this.#grows(demand, key)) continue;
-        return new RuntimeError(
-          "exhausted",
+        const reason =
           `${rule}, and this would make ${format(total)}; lower the request, scale down or remove other ` +
-            `workloads, or have the limit raised with "${commandLine`hypercore token update ${name}`}"`,
-        );
+          `workloads, or have the limit raised with "${commandLine`hypercore token update ${name}`}"`;
+        return cannot(action, "exhausted", reason);
       }
     }
   }
@@ -173,7 +172,7 @@ export class ScopeLimits {
         const lock = await takeWithin(take, { timeoutMs: LOCK_WAIT_MS, signal });
         if (lock.kind === "held") {
           const reason = `another workload in the scope "${scope}" is still starting; try again later`;
-          throw new RuntimeError("unavailable", `Cannot ${demand.action}: ${reason}`);
+          throw cannot(demand.action, "unavailable", reason);
         }
         held.defer(() => lock.release());
       }

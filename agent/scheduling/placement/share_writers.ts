@@ -7,7 +7,7 @@
  */
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { retry } from "../../../runtime/lib/retry.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
@@ -130,5 +130,5 @@ export class ClusterShareWriters implements ShareWriters {
 }
 
 function refusal({ id }: Workload, reason: string): RuntimeError {
-  return new RuntimeError("unavailable", `Cannot start workload "${id}", which writes to a share: ${reason}`);
+  return cannot(`start workload "${id}", which writes to a share`, "unavailable", reason);
 }

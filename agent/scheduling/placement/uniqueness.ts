@@ -1,6 +1,6 @@
 import type { VmSpawnResponse } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
@@ -78,8 +78,8 @@ export class Uniqueness {
         await lock.release();
         return made;
       }
-      const reason = `Cannot spawn workload "${id}": ${lock.holder} by the same request`;
-      await pause(endMs, new RuntimeError("unavailable", reason), signal);
+      const reason = `${lock.holder} by the same request`;
+      await pause(endMs, cannot(`spawn workload "${id}"`, "unavailable", reason), signal);
     }
   }
 
@@ -154,14 +154,9 @@ export class Uniqueness {
     const baseUrl = this.#options.baseUrl();
     for (const value of addresses.filter(isOfDomain).map(({ value }) => domainIn(value))) {
       if (value !== baseUrl && !coversDomain(`*.${baseUrl}`, value)) continue;
-      throw new RuntimeError(
-        "already-exists",
-        {
-          action: "admit the workload",
-          reason: `the domain "${value}" belongs to the cluster, whose workloads are served at ` +
-            `<name>.${baseUrl}; use a name instead, or change the setting cluster-base-url`,
-        },
-      );
+      const reason = `the domain "${value}" belongs to the cluster, whose workloads are served at ` +
+        `<name>.${baseUrl}; use a name instead, or change the setting cluster-base-url`;
+      throw cannot("admit the workload", "already-exists", reason);
     }
   }
 
@@ -300,10 +295,7 @@ function taken({ kind, value, sharesDomain }: Address, holder: string): RuntimeE
     : kind.endsWith("port") && hasWebPort(parseHostPorts(value))
     ? " (80 and 443 count as one port)"
     : "";
-  return new RuntimeError(
-    "already-exists",
-    { action: "admit the workload", reason: `the ${kind} "${value}" belongs to ${holder}${rule}` },
-  );
+  return cannot("admit the workload", "already-exists", `the ${kind} "${value}" belongs to ${holder}${rule}`);
 }
 
 interface Holder {

@@ -10,7 +10,7 @@ import {
   VmSpawnResponseSchema,
   VmStopRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { ClusterMember } from "../../cluster/core/contract.ts";
 import { askOne, type SerfMember } from "../../cluster/state/serf_member.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../rpc/cluster_messages.ts";
@@ -76,10 +76,7 @@ export class UpstreamNodes {
       const content = message.event === event ? unwrap(message, schema) : undefined;
       if (content !== undefined) return content;
     }
-    throw new RuntimeError(
-      "unavailable",
-      `Cannot ${action} on node "${member.name}": ${refusalOf(message)}`,
-    );
+    throw cannot(`${action} on node "${member.name}"`, "unavailable", refusalOf(message));
   }
 }
 

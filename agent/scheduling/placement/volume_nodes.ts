@@ -1,5 +1,5 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { exclusionOf } from "../../cluster/state/constraints.ts";
@@ -47,7 +47,7 @@ export class VolumeNodes {
       left = having(left, holders);
       if (left.length === 0) throw apartRefusal(request, { volume, holders });
       if (left.length > 1) {
-        throw refusal(`Cannot choose a node for volume "${volume}" without ${nodeSetting(request)}`, holders);
+        throw refusal(`choose a node for volume "${volume}" without ${nodeSetting(request)}`, holders);
       }
     }
     if (left !== wanted) return left;
@@ -56,7 +56,7 @@ export class VolumeNodes {
     left = having(wanted, others.flatMap((volume) => this.#primaries(volume)));
     if (left.length > 0) return left;
     throw refusal(
-      `Cannot start on a node without volume "${others[0]}", ` +
+      `start on a node without volume "${others[0]}", ` +
         "because services that share volumes run together",
       this.#primaries(others[0]),
     );
@@ -79,7 +79,7 @@ export class VolumeNodes {
     const { name, holderName } = mirrored.find((each) => inSyncWith(candidates, [each]).length === 0) ??
       mirrored[0];
     const reason = `no node that could run it has a copy in sync, so it waits for node "${holderName}"`;
-    throw new RuntimeError("precondition", `Cannot take over volume "${name}": ${reason}`);
+    throw cannot(`take over volume "${name}"`, "precondition", reason);
   }
 
   /**
@@ -214,14 +214,12 @@ function apartRefusal(
   { volume, holders }: { volume: string; holders: Parameters<typeof dataIsOn>[0] },
 ): RuntimeError {
   const home = pinnedHome(request);
-  if (home === undefined) return refusal(`Cannot use volume "${volume}" on another node`, holders);
-  return new RuntimeError(
-    "precondition",
-    `Cannot use volume "${volume}" with the paths of "${home}": ${dataIsOn(holders)}; ` +
-      `first bring the service that has it there with "${commandLine`hypercore move SERVICE --to ${home}`}"`,
-  );
+  if (home === undefined) return refusal(`use volume "${volume}" on another node`, holders);
+  const reason = `${dataIsOn(holders)}; ` +
+    `first bring the service that has it there with "${commandLine`hypercore move SERVICE --to ${home}`}"`;
+  return cannot(`use volume "${volume}" with the paths of "${home}"`, "precondition", reason);
 }
 
-function refusal(what: string, primaries: Parameters<typeof dataIsOn>[0]): RuntimeError {
-  return new RuntimeError("precondition", `${what}: ${dataIsOn(primaries)}`);
+function refusal(action: string, primaries: Parameters<typeof dataIsOn>[0]): RuntimeError {
+  return cannot(action, "precondition", dataIsOn(primaries));
 }

@@ -34,4 +34,4 @@ export class WorkloadCounts {
  * Message of the `conflict` error with which a node rejects a new workload if it has more workloads than the
  * node that chose it had assumed.
  */
-export const MORE_WORKLOADS = "Cannot take the workload: another one has just started here";
+export const MORE_WORKLOADS = "another one has just started here";

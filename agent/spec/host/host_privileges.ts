@@ -1,7 +1,7 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { deviceEntry, HOST_PRIVILEGES, type HostPrivilege } from "../../../runtime/access/allowlist.ts";
 import { hasOwnKernel } from "../../../runtime/catalog/plans.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import {
   controlsMachine,
   controlsNetwork,
@@ -79,10 +79,7 @@ export function checkHostRole(request: VmSpawnRequest, client: Principal | undef
   const effect = privilege === DOCKER_SOCKET
     ? "shows the labels and logs of all applications"
     : "gives access to the node";
-  throw new RuntimeError(
-    "denied",
-    `Cannot use "${privilege}": it ${effect}, which needs a token with the role admin`,
-  );
+  throw cannot(`use "${privilege}"`, "denied", `it ${effect}, which needs a token with the role admin`);
 }
 
 /** Reports whether a request has host privileges or Docker's socket, but names its image only by a tag. */
@@ -96,9 +93,10 @@ export function lacksPinnedImage(request: VmSpawnRequest): boolean {
  */
 export function checkPinnedImage(request: VmSpawnRequest): void {
   if (!lacksPinnedImage(request)) return;
-  throw new RuntimeError(
+  throw cannot(
+    `run image "${request.imageRef}" with host privileges or Docker's socket`,
     "precondition",
-    `Cannot run image "${request.imageRef}" with host privileges or Docker's socket: no digest is stored for it, ` +
+    "no digest is stored for it, " +
       "and the name may mean another image by now; an administrator must deploy or spawn it again",
   );
 }

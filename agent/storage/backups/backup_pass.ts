@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { RepositoryFiles } from "./repository.ts";
 import type { Restic, ResticRun } from "./restic.ts";
 import type { VolumeOperations } from "../volumes/operations.ts";
@@ -64,10 +64,7 @@ export async function backUpFiles(
   });
   const snapshot = snapshots.at(-1);
   if (snapshot === undefined || !(isComplete || isDraft)) {
-    throw new RuntimeError("failed", {
-      action: `back up volume "${volume}"`,
-      reason: "some of its files cannot be read",
-    });
+    throw cannot(`back up volume "${volume}"`, "failed", "some of its files cannot be read");
   }
   return snapshot;
 }

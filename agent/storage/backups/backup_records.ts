@@ -6,7 +6,7 @@ import {
   BackupKeySchema,
   BackupPlaceSchema,
 } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { NO_VERSION, type Records } from "../../cluster/records/records.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 
@@ -151,7 +151,7 @@ export function findBackedUp(
   },
 ): BackedUpVolume {
   const refuse = (code: "not-found" | "precondition", reason: string) =>
-    new RuntimeError(code, `Cannot ${action} volume "${nameOrId.slice(0, 128)}": ${reason}`);
+    cannot(`${action} volume "${nameOrId.slice(0, 128)}"`, code, reason);
   const named = volumeRecords.registers(nameOrId);
   if (named.length === 0 && backupRecords.hasKey(nameOrId)) {
     return { id: nameOrId, name: volumeRecords.get(nameOrId)?.name ?? nameOrId };

@@ -1,5 +1,5 @@
 import type { BackupTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { DEFAULT_BACKUPS, MAX_BACKUP_STORES, MAX_BACKUP_VOLUMES } from "../../spec/backup_plan.ts";
 import type { NodeVolume } from "../../workloads/manager.ts";
 import { IF_MOVING } from "../volumes/volume_copies.ts";
@@ -108,7 +108,7 @@ export class BackupRuns {
       const reason =
         `one node has ${names.length} of them, and can back up at most ${MAX_BACKUP_VOLUMES} together; ` +
         "back up fewer services, or move some to another node";
-      throw new RuntimeError("exhausted", `Cannot back up the volumes: ${reason}`);
+      throw cannot("back up the volumes", "exhausted", reason);
     }
     const all = await this.#options.manager.volumes();
     return names.toSorted().map((name) => {
@@ -116,13 +116,10 @@ export class BackupRuns {
       if (volume?.path !== undefined) return volume;
       if (volume?.mirror !== undefined) {
         const reason = volume.mirror.problem ?? "it is not mounted yet";
-        throw new RuntimeError("unavailable", {
-          action: `back up volume "${name}"`,
-          reason: `${reason}${IF_MOVING}`,
-        });
+        throw cannot(`back up volume "${name}"`, "unavailable", `${reason}${IF_MOVING}`);
       }
       const reason = volume === undefined ? `it is not on this node${IF_MOVING}` : "its data is missing";
-      throw new RuntimeError("not-found", { action: `back up volume "${name}"`, reason });
+      throw cannot(`back up volume "${name}"`, "not-found", reason);
     });
   }
 

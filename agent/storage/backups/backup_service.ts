@@ -5,7 +5,7 @@ import {
   RemoveBackupsRequestSchema,
   RestoreBackupRequestSchema,
 } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { type BackupRecords, findBackedUp } from "./backup_records.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
@@ -111,5 +111,5 @@ export function backupFields(volumeRecords: Pick<VolumeRecords, "get">): FieldRu
 }
 
 function refusal(code: "not-found" | "precondition", volume: string, reason: string): RuntimeError {
-  return new RuntimeError(code, { action: `back up volume "${volume.slice(0, 128)}"`, reason });
+  return cannot(`back up volume "${volume.slice(0, 128)}"`, code, reason);
 }

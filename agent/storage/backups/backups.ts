@@ -2,7 +2,7 @@ import type { BackupTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { nodesOf } from "../../../runtime/lib/error_tags.ts";
-import { bareReason, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { bareReason, cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -232,7 +232,7 @@ export class Backups implements AsyncDisposable {
       const name = names.find((each) => needed.includes(each));
       if (name === undefined) continue;
       const reason = "a restore or the removal of a node has interrupted the backup; repeat it afterwards";
-      canceled.abort(new RuntimeError("conflict", { action: `back up volume "${name}"`, reason }));
+      canceled.abort(cannot(`back up volume "${name}"`, "conflict", reason));
     }
   }
 
@@ -257,7 +257,7 @@ export class Backups implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#closing.abort(new RuntimeError("canceled", "Cannot go on with the backup: the agent is stopping"));
+    this.#closing.abort(cannot("go on with the backup", "canceled", "the agent is stopping"));
     await this.#polling;
     await Promise.all(this.#running);
     await this.#lock.idle();

@@ -1,7 +1,7 @@
 import { dirname } from "node:path";
 import type { BackupContext } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { AbortScope, allDone, sleep, untilAborted } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { bootId } from "../../../runtime/mirror/daemon.ts";
 import { ChangeWatch } from "../../../runtime/volumes/change_watch.ts";
@@ -129,10 +129,7 @@ export async function backUpConsistently(
     // some of the volumes.
     await volumes.confirm(volume.name, signal);
     if (mountOf(volume, volumeRecords) === mounts[i]) continue;
-    throw new RuntimeError(
-      "precondition",
-      { action: `back up volume "${volume.name}"`, reason: "its data was replaced meanwhile" },
-    );
+    throw cannot(`back up volume "${volume.name}"`, "precondition", "its data was replaced meanwhile");
   }
   const backups = requests.map(({ volume }, i) => ({
     snapshot: written.get(volume.name)!,
@@ -366,10 +363,8 @@ class Capture {
   async #requireOnly(paused: readonly string[], sources: readonly VolumeSource[]): Promise<void> {
     for (const [id, name] of await this.#usersOf(sources)) {
       if (paused.includes(id)) continue;
-      throw new RuntimeError(
-        "precondition",
-        { action: `back up volume "${name}"`, reason: "a workload has started using it during the backup" },
-      );
+      const reason = "a workload has started using it during the backup";
+      throw cannot(`back up volume "${name}"`, "precondition", reason);
     }
   }
 }
@@ -395,6 +390,6 @@ async function inTime<T>(allPaused: Promise<T>, pause: AbortSignal): Promise<T> 
   return await untilAborted(allPaused, scope.signal).catch((cause) => {
     if (!scope.signal.aborted || pause.aborted) throw cause;
     const reason = "another node has not paused its workloads in time";
-    throw new RuntimeError("timeout", `Cannot back up the volumes consistently: ${reason}`, { cause });
+    throw cannot("back up the volumes consistently", "timeout", reason, { cause });
   });
 }

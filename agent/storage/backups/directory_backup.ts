@@ -1,7 +1,7 @@
 import { dirname } from "node:path";
 import { TOUCH_ACCESS_TIME } from "../../../runtime/trees/perl_calls.ts";
 import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists, ignoreMissing, syncFileSystem } from "../../../runtime/lib/files.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { runCommand } from "../../../runtime/lib/command.ts";
@@ -67,7 +67,7 @@ export class PauseTooLong extends RuntimeError {
       `reading the changes of a plain directory would pause the services for too long (the limit is ${
         MAX_PAUSE_MS / 1000
       } s)`;
-    super("precondition", { action: `back up volume "${volume}"`, reason: `${reason}; ${remedy}` }, options);
+    super("precondition", `${reason}; ${remedy}`, { action: `back up volume "${volume}"`, ...options });
     this.isRepeated = isRepeated;
   }
 }
@@ -283,18 +283,15 @@ function watchRepositories(sources: readonly VolumeSource[]): Disposable & { los
   };
   for (const [source] of Map.groupBy(sources, ({ nodeId }) => nodeId).values()) {
     probe(source).catch((cause) => {
-      const message = `Cannot back up volume "${source.volume}": the node for its backups does not respond`;
-      lost.abort(new RuntimeError("unavailable", message, { cause }));
+      const reason = "the node for its backups does not respond";
+      lost.abort(cannot(`back up volume "${source.volume}"`, "unavailable", reason, { cause }));
     });
   }
   return { lost: lost.signal, [Symbol.dispose]: () => ended.abort() };
 }
 
 function tooEarly(): never {
-  throw new RuntimeError(
-    "failed",
-    "Cannot back up volumes: restic read the files before the services were paused",
-  );
+  throw cannot("back up volumes", "failed", "restic read the files before the services were paused");
 }
 
 /**
@@ -324,5 +321,5 @@ async function markChanged(
     keepsLastErrors: true,
   });
   if (code === 0 || (isLive && code === 1)) return;
-  throw new RuntimeError("failed", `Cannot run "find": ${stderr.trim().split("\n")[0]}`);
+  throw cannot('run "find"', "failed", stderr.trim().split("\n")[0]);
 }

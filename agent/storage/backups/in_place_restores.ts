@@ -1,7 +1,7 @@
 import type { JointReport, RestoreTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError, wrapError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { retry } from "../../../runtime/lib/retry.ts";
 import type { MirroredVolumes } from "../volumes/mirrored_volumes.ts";
@@ -148,9 +148,11 @@ export class InPlaceRestores implements AsyncDisposable {
       (cause) => {
         const mayCommit = round >= (signal.aborted ? STAGED_ROUND : OFFERED_ROUND);
         if (!mayCommit || (cause instanceof RuntimeError && cause.code === "precondition")) throw cause;
-        const message = `Cannot report the result of the restore (${reasonOf(cause)}): ` +
-          "the nodes complete it for all volumes or for none, which `hypercore apps` will show";
-        throw new UndecidedRestore("unavailable", message, { cause });
+        const reason = "the nodes complete it for all volumes or for none, which `hypercore apps` will show";
+        throw new UndecidedRestore("unavailable", reason, {
+          action: `report the result of the restore (${reasonOf(cause)})`,
+          cause,
+        });
       },
     );
     return {
@@ -170,7 +172,7 @@ export class InPlaceRestores implements AsyncDisposable {
 
   /** Stops all restores. The volumes of restores whose outcome is unknown stay reserved. */
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#closing.abort(new RuntimeError("canceled", "Cannot go on with the restore: the agent is stopping"));
+    this.#closing.abort(cannot("go on with the restore", "canceled", "the agent is stopping"));
     while (this.#running.size > 0) await Promise.all(this.#running);
   }
 
@@ -184,7 +186,7 @@ export class InPlaceRestores implements AsyncDisposable {
     const registers = Object.keys(holders).filter((each) => holders[each] === nodeId).map((each) => {
       const register = volumeRecords.get(each);
       if (register !== undefined) return register;
-      throw new RuntimeError("precondition", `Cannot restore volume "${each.slice(0, 64)}": it was removed`);
+      throw cannot(`restore volume "${each.slice(0, 64)}"`, "precondition", "it was removed");
     });
     const names = registers.map(({ name }) => name);
     const barrier = (report?: Report) => untilAborted(participant.barrier(report), signal);
@@ -233,10 +235,7 @@ export class InPlaceRestores implements AsyncDisposable {
     ]);
     const left = names.find((name) => !(name in keptAs));
     if (left !== undefined) {
-      throw new RuntimeError(
-        "precondition",
-        `Cannot restore volume "${left}": ${reason}; repeat the restore`,
-      );
+      throw cannot(`restore volume "${left}"`, "precondition", `${reason}; repeat the restore`);
     }
     problems.push(...await this.#options.restores.awaitReadable(names, signal));
     const warnings = [
@@ -309,7 +308,7 @@ export class InPlaceRestores implements AsyncDisposable {
         if (performance.now() > stallMs) {
           stallMs = Infinity;
           this.#options.log.warn("a restore has stalled, retrying", { reason: reasonOf(error) });
-          onStall?.(new RuntimeError("unavailable", reasonOf(error), { cause: error }));
+          onStall?.(wrapError(error, "unavailable"));
         }
         const delayMs = backoffMs(retries, { firstMs: FIRST_RETRY_MS, maxMs: LONGEST_RETRY_MS });
         return sleep(delayMs, signal);

@@ -12,7 +12,7 @@ import {
   JointReportSchema,
 } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { Channel } from "../../../runtime/lib/channel.ts";
 
 /**
@@ -81,7 +81,7 @@ export async function runInLockstep(
     return reports;
   } finally {
     ended.abort(
-      new RuntimeError("canceled", "Cannot continue the backup or restore: another node has aborted it"),
+      cannot("continue the backup or restore", "canceled", "another node has aborted it"),
     );
     // Read each participant's response stream to its end, so that the stream is released.
     for (const { answers } of participants) answers.next().catch(() => {});
@@ -105,10 +105,8 @@ export async function* takePart(
     reports.push(create(JointReportSchema, report));
     const { order } = await nextOf(received, signal);
     if (order.case === "round") return order.value.reports;
-    throw new RuntimeError(
-      "invalid",
-      "Cannot continue the backup or restore: the coordinating node sent a malformed message",
-    );
+    const reason = "the coordinating node sent a malformed message";
+    throw cannot("continue the backup or restore", "invalid", reason);
   };
   work(await nextOf(received, signal), { barrier, signal }).then((last) => {
     reports.push({ ...create(JointReportSchema, last), isLast: true });
@@ -121,5 +119,5 @@ async function nextOf<T>(messages: AsyncIterator<T>, signal: AbortSignal): Promi
   const next = await untilAborted(messages.next(), signal);
   if (!next.done) return next.value;
   signal.throwIfAborted();
-  throw new RuntimeError("unavailable", "Cannot continue the backup or restore: another node has aborted it");
+  throw cannot("continue the backup or restore", "unavailable", "another node has aborted it");
 }

@@ -8,7 +8,7 @@ import type { Registry } from "prom-client";
 import type { Reclaim } from "../../../runtime/kernel/disk_level.ts";
 import { BackupService, RepositoryService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { type JointOrder, JointService } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { NodeMemory } from "../../../runtime/memory/mod.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
@@ -119,7 +119,7 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
   const work = ({ order }: JointOrder, participant: Participant) => {
     if (order.case === "backup") return backups.takePart(order.value, participant);
     if (order.case === "restore") return inPlace.takePart(order.value, participant);
-    throw new RuntimeError("invalid", "Cannot start a backup or restore: the first message names no task");
+    throw cannot("start a backup or restore", "invalid", "the first message names no task");
   };
   const connect: Connect = (to, { orders, signal }) =>
     to === nodeId

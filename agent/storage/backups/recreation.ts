@@ -1,5 +1,5 @@
 import type { RecreateVolumeRequest } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { isVolumeName } from "../../../runtime/volumes/names.ts";
 import { PLAIN, settingsOf, wantsImage } from "../volumes/core/mirroring.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
@@ -27,7 +27,7 @@ export async function recreateVolume(
   { registers, volumes, restorer, offsite, signal }: RecreationOptions,
 ): Promise<RestoreMessages> {
   if (!isVolumeName(name)) {
-    throw new RuntimeError("invalid", `Cannot restore volume "${name.slice(0, 128)}": the name is malformed`);
+    throw cannot(`restore volume "${name.slice(0, 128)}"`, "invalid", "the name is malformed");
   }
   const choice = { atMs: Number(atMs), isExact: true, signal };
   const backup =

@@ -1,5 +1,5 @@
 import { isVolumeName } from "../../../runtime/volumes/names.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /** File types of a restic repository, in the order in which they must be copied: a file refers only to files of earlier types. */
 export const FILE_TYPES = ["config", "keys", "data", "index", "snapshots", "locks"] as const;
@@ -52,10 +52,8 @@ export function parseFileName({ type, name }: { type: string; name: string }): F
   if (known !== undefined && (known === "config" ? name === "" : HASH.test(name))) {
     return { type: known, name };
   }
-  throw new RuntimeError(
-    "invalid",
-    `Cannot use "${`${type}/${name}`.slice(0, 100)}": it is not a valid name of a repository file`,
-  );
+  const reason = "it is not a valid name of a repository file";
+  throw cannot(`use "${`${type}/${name}`.slice(0, 100)}"`, "invalid", reason);
 }
 
 /**
@@ -72,15 +70,13 @@ export function isHash(text: string): boolean {
  */
 export function snapshotArgument(snapshot: string): string {
   if (isHash(snapshot)) return snapshot;
-  throw new RuntimeError("invalid", `Cannot use snapshot "${snapshot.slice(0, 64)}": the id is malformed`);
+  throw cannot(`use snapshot "${snapshot.slice(0, 64)}"`, "invalid", "the id is malformed");
 }
 
 /** Extracts the volume's id from a repository name of the form `VOLUME@KEY`. Throws `invalid` for other names. */
 export function volumeOf(repository: string): string {
   const [volume, keyId, ...more] = repository.split("@");
   if (isVolumeName(volume) && KEY_ID.test(keyId ?? "") && more.length === 0) return volume;
-  throw new RuntimeError(
-    "invalid",
-    `Cannot use repository "${repository.slice(0, 160)}": its name must have the form VOLUME@KEY`,
-  );
+  const reason = "its name must have the form VOLUME@KEY";
+  throw cannot(`use repository "${repository.slice(0, 160)}"`, "invalid", reason);
 }

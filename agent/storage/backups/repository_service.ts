@@ -7,7 +7,7 @@ import {
   RepositoryService,
   type WriteFileRequest,
 } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { type FileName, parseFileName, type RepositoryFiles } from "./repository.ts";
 import { mirrorRepository, type RepositoryStore } from "./repository_store.ts";
@@ -71,7 +71,7 @@ export function repositoryService(
     async writeFile(requests, { signal }) {
       const messages = requests[Symbol.asyncIterator]();
       const first = await messages.next();
-      if (first.done) throw new RuntimeError("invalid", "Cannot store a file: no name was given");
+      if (first.done) throw cannot("store a file", "invalid", "no name was given");
       const { repository, file } = first.value;
       const size = Number(file?.size ?? 0);
       await store.files(repository).write({ ...fileOf(file), size }, dataOf(first.value, messages), signal);
@@ -107,10 +107,7 @@ export async function fetchRepository(
   const { catalogs } = await network.client(RepositoryService, from).listCatalogs({}, { signal });
   const catalog = catalogs.find((each) => each.repository === repository);
   if (catalog === undefined) {
-    throw new RuntimeError(
-      "not-found",
-      `Cannot mirror repository "${repository}": the node does not have it`,
-    );
+    throw cannot(`mirror repository "${repository}"`, "not-found", "the node does not have it");
   }
   using operation = beginCopy(repository);
   const files = remoteFiles(network, from, repository);

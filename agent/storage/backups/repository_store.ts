@@ -10,7 +10,7 @@ import {
   type BackupContext,
   ReadingSchema,
 } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import {
   ignoreMissing,
@@ -118,10 +118,7 @@ export class RepositoryStore {
         const snapshot = this.#filePath(repository, { type: "snapshots", name: added.snapshot });
         const isNew = !catalog.backups.some((each) => each.snapshot === added.snapshot);
         if (isNew && await Deno.stat(snapshot).catch(ignoreMissing) === undefined) {
-          throw new RuntimeError(
-            "precondition",
-            `Cannot add a backup to "${repository}": its snapshot is missing`,
-          );
+          throw cannot(`add a backup to "${repository}"`, "precondition", "its snapshot is missing");
         }
         left.push(added);
       }
@@ -251,11 +248,7 @@ export class RepositoryStore {
     { content, signal }: { content: AsyncIterable<Uint8Array>; signal?: AbortSignal },
   ): Promise<void> {
     const refuse = (code: "invalid" | "exhausted", reason: string, options?: Tagged) =>
-      new RuntimeError(
-        code,
-        `Cannot store "${file.type}/${file.name}" in "${repository}": ${reason}`,
-        options,
-      );
+      cannot(`store "${file.type}/${file.name}" in "${repository}"`, code, reason, options);
     if (file.size > MAX_REPOSITORY_FILE_BYTES) {
       throw refuse("exhausted", `it has more than ${MAX_REPOSITORY_FILE_BYTES} bytes`);
     }
@@ -390,7 +383,7 @@ async function* listFiles(root: string, type: FileType): AsyncGenerator<FileName
 
 async function* readFile(path: string, { offset, length = Infinity }: ByteRange): AsyncGenerator<Uint8Array> {
   const file = await Deno.open(path).catch(ignoreMissing);
-  if (file === undefined) throw new RuntimeError("not-found", `Cannot read "${path}": it does not exist`);
+  if (file === undefined) throw cannot(`read "${path}"`, "not-found", "it does not exist");
   using _open = file;
   await file.seek(offset, Deno.SeekMode.Start);
   for (let left = length; left > 0;) {

@@ -107,7 +107,7 @@ export class ResticError extends RuntimeError {
     [command]: readonly string[],
     { reason, stderr = "", cause }: { reason: string; stderr?: string; cause?: unknown },
   ) {
-    super("failed", `Cannot run "${commandLine`restic ${command}`}": ${reason}`, { cause });
+    super("failed", reason, { action: `run "${commandLine`restic ${command}`}"`, cause });
     this.stderr = stderr;
   }
 }

@@ -1,5 +1,5 @@
 import { type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 
 /** The oldest usable release is 0.14. Earlier ones cannot read the compressed repositories that later ones write. */
 const OLDEST_MINOR = 14;
@@ -15,10 +15,8 @@ export const UPGRADE_RESTIC =
 /** Thrown if the installed restic is too old. Its code is `precondition`. */
 export class OldResticError extends RuntimeError {
   constructor(readonly version: string) {
-    super(
-      "precondition",
-      `Cannot back up volumes: restic ${version} on this node is too old; ${UPGRADE_RESTIC}`,
-    );
+    const reason = `restic ${version} on this node is too old; ${UPGRADE_RESTIC}`;
+    super("precondition", reason, { action: "back up volumes" });
   }
 }
 
@@ -36,9 +34,7 @@ export async function requireRestic(run: RunCommand = runCommand): Promise<Resti
   const { stdout } = await run({ program: "restic", args: ["version"], timeoutMs: VERSION_TIMEOUT_MS })
     .catch((cause) => {
       if (!(cause instanceof RuntimeError && cause.code === "precondition")) throw cause;
-      throw new RuntimeError("precondition", "Cannot back up volumes: restic is not installed on this node", {
-        cause,
-      });
+      throw cannot("back up volumes", "precondition", "restic is not installed on this node", { cause });
     });
   const [, version, minor] = /^restic (0\.(\d+)\.\d+)/.exec(stdout) ?? [];
   if (Number(minor) < OLDEST_MINOR) throw new OldResticError(version);

@@ -1,6 +1,6 @@
 import type { BackupContext } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { nameWithTime } from "../../../runtime/volumes/names.ts";
 import type { Scope } from "../../rpc/scope.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
@@ -118,13 +118,10 @@ export class Restorer {
       const reason = `its backup of ${
         new Date(Number(backup.atMs)).toISOString()
       } is damaged; choose an earlier one with --at`;
-      throw new RuntimeError("precondition", `Cannot restore volume "${volume.name}": ${reason}`);
+      throw cannot(`restore volume "${volume.name}"`, "precondition", reason);
     }
     if (isExact && Number(backup.atMs) !== atMs) {
-      throw new RuntimeError(
-        "not-found",
-        `Cannot restore volume "${volume.name}": that backup no longer exists`,
-      );
+      throw cannot(`restore volume "${volume.name}"`, "not-found", "that backup no longer exists");
     }
     const run = { ...key, files: repositoryNodes.files(place.nodeId, key.repository), signal };
     const suspect = async (error: unknown): Promise<never> => {
@@ -183,8 +180,7 @@ export class Restorer {
     { atMs = Infinity, isExact, signal }: Omit<RestoreOptions, "newName">,
   ) {
     const { repositories, backupRecords } = this.#options;
-    const refuse = (reason: string) =>
-      new RuntimeError("not-found", `Cannot find a backup of volume "${name}": ${reason}`);
+    const refuse = (reason: string) => cannot(`find a backup of volume "${name}"`, "not-found", reason);
     const key = backupRecords.key(id);
     if (key === undefined) throw refuse("it has no backups");
     const catalogs = await repositories.catalogs(id, signal);
@@ -200,7 +196,7 @@ export class Restorer {
         wantedMs: atMs,
       });
       if (problem === undefined) return { ...found, key, newestMs: Number(stored[0].backup.atMs) };
-      throw new RuntimeError("unavailable", `Cannot choose a backup of volume "${name}": ${problem}`);
+      throw cannot(`choose a backup of volume "${name}"`, "unavailable", problem);
     }
     if (stored.length > 0) {
       const oldest = new Date(Number(stored.at(-1)!.backup.atMs)).toISOString();

@@ -7,7 +7,7 @@ import {
   BackupContextSchema,
   BackupSchema,
 } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
@@ -107,9 +107,7 @@ export class VolumeRepositories {
     const { core, enrolled, repositoryNodes, backupRecords, nodeId, nowMs, restic } = this.#options;
     const { id: volumeId, name } = volume;
     if (backupRecords.key(volumeId) === undefined) {
-      if (this.#liveNodes().size < 2) {
-        throw new RuntimeError("unavailable", { action: `back up volume "${name}"`, reason: NO_OTHER_NODE });
-      }
+      if (this.#liveNodes().size < 2) throw cannot(`back up volume "${name}"`, "unavailable", NO_OTHER_NODE);
       await backupRecords.createKey(volumeId);
     }
     const key = backupRecords.key(volumeId)!;
@@ -144,9 +142,7 @@ export class VolumeRepositories {
       nowMs: nowMs(),
     });
     if ("reason" in chosen) {
-      throw new RuntimeError("unavailable", { action: `back up volume "${name}"`, reason: chosen.reason }, {
-        nodes: chosen.nodes,
-      });
+      throw cannot(`back up volume "${name}"`, "unavailable", chosen.reason, { nodes: chosen.nodes });
     }
     const names = new Map(core.nodes().map((node) => [node.id, node.name]));
     const places = chosen.used.map((id) => ({ volume: volumeId, nodeId: id, nodeName: names.get(id) ?? id }));
@@ -228,10 +224,8 @@ export class VolumeRepositories {
       // missing when it was chosen.
       const own = await catalogOn(place.nodeId);
       if (own !== undefined && wouldLoseBackups(own, open.catalog, policy)) {
-        throw new RuntimeError(
-          "unavailable",
-          `Cannot copy the backup of volume "${volume.name}": node "${place.nodeName}" has other backups`,
-        );
+        const reason = `node "${place.nodeName}" has other backups`;
+        throw cannot(`copy the backup of volume "${volume.name}"`, "unavailable", reason);
       }
       await this.#mirror(place.nodeId, { repository, from: first.nodeId }, signal);
       await backupRecords.addPlace({ ...place, newestAtMs: newestTimeOf(catalog.backups) });
@@ -306,10 +300,7 @@ export class VolumeRepositories {
       await backupRecords.addPlace({ volume, nodeId, nodeName, newestAtMs });
       return await this.remove(place, repository);
     }
-    throw new RuntimeError(
-      "unavailable",
-      `Cannot move the backups: ${[...reasons, "add a node"].join("; ")}`,
-    );
+    throw cannot("move the backups", "unavailable", [...reasons, "add a node"].join("; "));
   }
 
   /** Deletes the backups of a volume on one node. */
@@ -325,7 +316,7 @@ export class VolumeRepositories {
   async removeAll({ id: volume, name }: BackedUpVolume): Promise<void> {
     const { core, backupRecords } = this.#options;
     const refuse = (code: "not-found" | "unavailable", reason: string) =>
-      new RuntimeError(code, `Cannot delete the backups of volume "${name}": ${reason}`);
+      cannot(`delete the backups of volume "${name}"`, code, reason);
     const key = backupRecords.key(volume);
     if (key === undefined) throw refuse("not-found", "it has none");
     const nodes = new Map(core.nodes().map(({ id, life }) => [id, life]));

@@ -1,7 +1,7 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { BlobService } from "../../../proto/gen/hypercore/v1/blob_pb.ts";
 import { isDigest, type LocalBlobs, type OpenBlob } from "../../../runtime/image/mod.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
 
@@ -35,7 +35,7 @@ export function blobService(
   return {
     async find({ image, digests, starting }, context) {
       if (digests.length > MAX_ASKED_BLOBS) {
-        throw new RuntimeError("invalid", `Cannot find blobs: more than ${MAX_ASKED_BLOBS} are requested`);
+        throw cannot("find blobs", "invalid", `more than ${MAX_ASKED_BLOBS} are requested`);
       }
       for (const digest of [image, ...digests]) requireDigest(digest);
       const { nodeId } = callerOf(context);
@@ -75,10 +75,7 @@ async function allOf(blob: OpenBlob): Promise<Uint8Array<ArrayBuffer>> {
 /** Throws `invalid` if a digest is malformed. Digests become file names, so this prevents path traversal. */
 export function requireDigest(digest: string): void {
   if (!isDigest(digest)) {
-    throw new RuntimeError(
-      "invalid",
-      `Cannot find blob ${JSON.stringify(digest.slice(0, 80))}: the digest is malformed`,
-    );
+    throw cannot(`find blob ${JSON.stringify(digest.slice(0, 80))}`, "invalid", "the digest is malformed");
   }
 }
 

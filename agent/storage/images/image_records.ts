@@ -2,7 +2,7 @@ import { createHash } from "node:crypto";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { isBuilt } from "../../../runtime/image/reference.ts";
 import { type ImageRecord, ImageRecordSchema } from "../../../proto/gen/hypercore/v1/image_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { parseReference, repositoryOf } from "../../../runtime/image/mod.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
@@ -55,10 +55,9 @@ export class ImageRecords {
   resolve(reference: string): string | undefined {
     const image = this.get(reference);
     if (!image?.isQuarantined) return image?.digest;
-    throw new RuntimeError(
-      "precondition",
-      `Cannot use image "${reference}": its name is quarantined, because a revoked node set it; load it again, or see "hypercore node review"`,
-    );
+    const reason =
+      'its name is quarantined, because a revoked node set it; load it again, or see "hypercore node review"';
+    throw cannot(`use image "${reference}"`, "precondition", reason);
   }
 
   /** Returns the latest loaded image for every name, including quarantined names. */

@@ -1,6 +1,6 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { lacksPinnedImage } from "../../spec/host/host_privileges.ts";
 import type { ImageRecords } from "./image_records.ts";
 import type { Images } from "./images.ts";
@@ -32,12 +32,10 @@ export async function pinIfPrivileged(
     return { ...request, imageDigest: known ?? await images.resolve(imageRef, signal) };
   } catch (cause) {
     if (signal?.aborted || !(cause instanceof RuntimeError)) throw cause;
-    throw new RuntimeError(
+    throw cannot(
+      `find the digest of image "${imageRef}", which host privileges and Docker's socket need`,
       cause.code,
-      `Cannot find the digest of image "${imageRef}", which host privileges and Docker's socket need: ${
-        reasonOf(cause)
-      }; ` +
-        "load the image, or give it as NAME@DIGEST",
+      `${reasonOf(cause)}; load the image, or give it as NAME@DIGEST`,
       { cause },
     );
   }
@@ -51,10 +49,9 @@ export async function requireTrustedImage(request: VmSpawnRequest, names: ImageN
   const reason = lacksPinnedImage(request) ? await distrustOf(request, names) : undefined;
   if (reason === undefined) return;
   const digest = names.imageRecords.resolve(request.imageRef) ?? "DIGEST";
-  throw new RuntimeError(
-    "precondition",
-    `Cannot use host privileges: ${reason}; load the image yourself, or accept it by naming it as ${request.imageRef}@${digest}`,
-  );
+  const why =
+    `${reason}; load the image yourself, or accept it by naming it as ${request.imageRef}@${digest}`;
+  throw cannot("use host privileges", "precondition", why);
 }
 
 /** Returns why an image needs consent to get host privileges or Docker's socket; undefined if it needs none. */

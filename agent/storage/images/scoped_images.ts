@@ -8,7 +8,7 @@ import type { DiskLevel, Reclaim } from "../../../runtime/kernel/disk_level.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { isBuilt, parseReference } from "../../../runtime/image/reference.ts";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { requireUpgraded } from "../../cluster/core/upgrades.ts";
 import { RAISED_LIMITS_LEVEL } from "../../cluster/state/raised_limits.ts";
@@ -132,10 +132,8 @@ export class ScopedImages {
     const reason = own.length >= MAX_SCOPE_IMAGES
       ? `the scope "${scope.name}" has ${MAX_SCOPE_IMAGES} built images already`
       : `the cluster has ${MAX_BUILT_IMAGES} built images already`;
-    throw new RuntimeError(
-      "exhausted",
-      `Cannot load image "${name}": ${reason}; delete unused ones with "hypercore image remove"`,
-    );
+    const why = `${reason}; delete unused ones with "hypercore image remove"`;
+    throw cannot(`load image "${name}"`, "exhausted", why);
   }
 
   async #requireReserve(name: string): Promise<void> {
@@ -144,10 +142,9 @@ export class ScopedImages {
       free.bytes < diskReserve * total.bytes || free.inodes < diskReserve * total.inodes;
     const { data, layers = data } = await engine.diskLevels();
     if (!isLow(data) && !isLow(layers)) return;
-    throw new RuntimeError(
-      "exhausted",
-      `Cannot load image "${name}": the node's disk has too little free space for it; remove unused images and volumes, or call another node`,
-    );
+    const reason =
+      "the node's disk has too little free space for it; remove unused images and volumes, or call another node";
+    throw cannot(`load image "${name}"`, "exhausted", reason);
   }
 }
 

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { type Image, isDigest } from "../../../runtime/image/mod.ts";
 import { MAX_ASKED_BLOBS } from "./blob_service.ts";
 import type { ImageRecords, LoadedImage } from "./image_records.ts";
@@ -74,7 +74,7 @@ export class SharedImages implements Pick<Images, "pull" | "load" | "list" | "re
    */
   async findBlobs(digests: readonly string[], signal?: AbortSignal): Promise<string[]> {
     if (digests.length > MAX_ASKED_BLOBS) {
-      throw new RuntimeError("invalid", `Cannot find blobs: more than ${MAX_ASKED_BLOBS} are requested`);
+      throw cannot("find blobs", "invalid", `more than ${MAX_ASKED_BLOBS} are requested`);
     }
     return await this.#options.images.findBlobs?.(digests.filter(isDigest), signal) ?? [];
   }
@@ -103,10 +103,8 @@ export class SharedImages implements Pick<Images, "pull" | "load" | "list" | "re
       const names = users.filter((user) => scope?.coversWorkload(user) ?? true).slice(0, MAX_USERS_SHOWN)
         .join(", ");
       const origin = scope === undefined ? "was loaded here from an archive, and " : "";
-      throw new RuntimeError(
-        "precondition",
-        `Cannot remove image "${reference}": it ${origin}is used by ${names || "another workload"}`,
-      );
+      const reason = `it ${origin}is used by ${names || "another workload"}`;
+      throw cannot(`remove image "${reference}"`, "precondition", reason);
     }
     try {
       await images.remove(reference, signal);

@@ -1,7 +1,7 @@
 import { join, relative } from "node:path";
 import type { Allowlist } from "../../../runtime/access/allowlist.ts";
 import { helperEnvironment } from "../../../runtime/lib/command.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { isWithin } from "../../../runtime/lib/paths.ts";
 import { findProgram } from "../../../runtime/lib/programs.ts";
 import { mountsOfManagedDirectory } from "../../../runtime/managed_directories/layers.ts";
@@ -134,9 +134,7 @@ export class Reconciler {
     const { mounts, volumes, signal } = this.#options;
     const banCount = this.#banCount;
     const problem = isMirrored ? volumes.copies.mirrors?.status(name).problem : undefined;
-    if (problem !== undefined) {
-      throw new RuntimeError("unavailable", { action: `use volume "${name}"`, reason: problem });
-    }
+    if (problem !== undefined) throw cannot(`use volume "${name}"`, "unavailable", problem);
     this.leased.set(managed.id, name);
     await volumes.requireLease(name, signal);
     using files = await mounts.openFiles(managed);

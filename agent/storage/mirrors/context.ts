@@ -1,6 +1,6 @@
 import type { Ballast } from "../../../runtime/machine/ballast.ts";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { VolumeStore } from "../../../runtime/volumes/mod.ts";
 import type { ServiceDependencies, VolumeWriters } from "../../spec/service_groups.ts";
@@ -62,5 +62,5 @@ export function refusal(
   name: string,
   { action, reason, code = "precondition" }: { action: string; reason: string; code?: RuntimeErrorCode },
 ): RuntimeError {
-  return new RuntimeError(code, { action: `${action} volume "${name.slice(0, 128)}"`, reason });
+  return cannot(`${action} volume "${name.slice(0, 128)}"`, code, reason);
 }

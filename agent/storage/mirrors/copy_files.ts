@@ -1,7 +1,7 @@
 import { readdir } from "node:fs/promises";
 import { diskLevelOf, formatSize, type Reclaim } from "../../../runtime/kernel/disk_level.ts";
 import { allDone } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists, makeDirectory, removeAll, syncDirectory } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { BlockCopy, BlockStore, DeletedSpace } from "../../../runtime/mirror/contract.ts";
@@ -185,9 +185,7 @@ export class CopyFiles {
    * copy.
    */
   async create(file: VolumeCopy, options: Parameters<BlockCopy["create"]>[0]): Promise<BlockCopy> {
-    if (this.#files.has(file.id)) {
-      throw new RuntimeError("already-exists", `Cannot create copy "${file.id}": it exists`);
-    }
+    if (this.#files.has(file.id)) throw cannot(`create copy "${file.id}"`, "already-exists", "it exists");
     await makeDirectory(this.#dir, { mode: 0o700 });
     await this.#options.blocks.copy(file.id, this.#path(file)).create(options);
     this.#files.set(file.id, file);
@@ -280,7 +278,7 @@ export class CopyFiles {
   #path({ volumeId, id, generation, epoch }: VolumeCopy): string {
     const name = `${volumeId}-${id}-${generation}-${epoch}.img`;
     if (FILE.test(name)) return `${this.#dir}/${name}`;
-    throw new RuntimeError("invalid", `Cannot use copy "${id.slice(0, 64)}": the id is malformed`);
+    throw cannot(`use copy "${id.slice(0, 64)}"`, "invalid", "the id is malformed");
   }
 }
 
@@ -294,5 +292,5 @@ export function imageIn(dir: string): string {
 
 /** Returns the error for a volume copy whose disk image file is missing on this node. */
 export function missingFile(id: string): RuntimeError {
-  return new RuntimeError("not-found", `Cannot use copy "${id}": its file is missing`);
+  return cannot(`use copy "${id}"`, "not-found", "its file is missing");
 }

@@ -2,7 +2,7 @@ import type { Client } from "@connectrpc/connect";
 import { RECLAIM_MS } from "../../../runtime/kernel/disk_level.ts";
 import { CopyService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { SingleFlight } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { rangesOf } from "../../../runtime/mirror/resync/block_ranges.ts";
 import { MIRROR_FLOOR, type Peer } from "../../../runtime/mirror/contract.ts";
 import { decodeStamp } from "../../../runtime/mirror/stamp.ts";
@@ -239,7 +239,7 @@ export class CopyNodes {
     const copy = { id, register };
     const client = () => {
       if (!this.isRevoked(nodeId)) return this.client(nodeId);
-      throw new RuntimeError("denied", `Cannot call node "${nodeName}": it is revoked`);
+      throw cannot(`call node "${nodeName}"`, "denied", "it is revoked");
     };
     const until = (signal: AbortSignal) => ({ signal, timeoutMs: NO_TIMEOUT });
     return {
@@ -248,10 +248,7 @@ export class CopyNodes {
         const { port, isOneTrip, recent } = await client().open({ copy, ...request }, until(signal));
         const host = this.#options.membership.locate(nodeId)?.host;
         if (host !== undefined) return { host, port, isOneTrip, recent };
-        throw new RuntimeError(
-          "unavailable",
-          `Cannot reach node "${nodeName}": it is not a member of the cluster`,
-        );
+        throw cannot(`reach node "${nodeName}"`, "unavailable", "it is not a member of the cluster");
       },
       listData: async (range, signal) => (await client().listData({ copy, ...range }, until(signal))).blocks,
       checksums: async (blocks, signal) => {

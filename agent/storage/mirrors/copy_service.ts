@@ -1,7 +1,7 @@
 import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import type { CopyReference, CopyService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { allDone } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { blocksOf } from "../../../runtime/mirror/resync/block_ranges.ts";
 import { MAX_CHECKSUM_BLOCKS, type Mirror } from "../../../runtime/mirror/contract.ts";
 import { encodeStamp } from "../../../runtime/mirror/stamp.ts";
@@ -41,7 +41,7 @@ export function copyService(
    */
   const learn = async (copy: CopyReference | undefined): Promise<Register> => {
     const base = copy?.register && plain(copy.register);
-    if (!isRegister(base)) throw new RuntimeError("invalid", "Cannot use a copy: its register is malformed");
+    if (!isRegister(base)) throw cannot("use a copy", "invalid", "its register is malformed");
     await registers.vote({ base });
     return registers.records.get(base.id)!;
   };
@@ -163,7 +163,7 @@ export function copyService(
       // node with a full disk must still be able to respond.
       const given = register && plain(register);
       if (!isRegister(given)) {
-        throw new RuntimeError("invalid", "Cannot assess the copies of a volume: its register is malformed");
+        throw cannot("assess the copies of a volume", "invalid", "its register is malformed");
       }
       const known = registers.records.get(given.id) ?? given;
       const value = compareValues(known, given) >= 0 ? known : given;

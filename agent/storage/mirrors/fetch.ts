@@ -99,15 +99,10 @@ export class Fetch {
     await files.reclaim(takenBytes);
     const missingBytes = takenBytes - (await files.room()).roomBytes;
     if (missingBytes <= 0) return takenBytes;
-    throw new NoSpaceError(
-      "unavailable",
-      {
-        action: `use volume "${name}"`,
-        reason:
-          `its copies differ, and node "${holderName}" has too little free space to keep both versions; ` +
-          `free ${formatSize(missingBytes)} there, or move its workload to node "${nodeName}"`,
-      },
-    );
+    const reason =
+      `its copies differ, and node "${holderName}" has too little free space to keep both versions; ` +
+      `free ${formatSize(missingBytes)} there, or move its workload to node "${nodeName}"`;
+    throw new NoSpaceError("unavailable", reason, { action: `use volume "${name}"` });
   }
 
   async #pass(

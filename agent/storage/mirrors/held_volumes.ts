@@ -1,4 +1,4 @@
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
 import { FORCED_UNMOUNT } from "../../../runtime/mirror/contract.ts";
 import { hasImage, mirrorsInSync } from "../volumes/core/mirroring.ts";
@@ -125,10 +125,7 @@ export class HeldVolumes implements AsyncDisposable {
   async dismiss(nodeId: string): Promise<boolean> {
     const { directories, registers, nodeId: selfId } = this.#context;
     if (!directories.hasJoined) {
-      throw new RuntimeError(
-        "unavailable",
-        "Cannot list the mounted volumes: this node is joining the cluster",
-      );
+      throw cannot("list the mounted volumes", "unavailable", "this node is joining the cluster");
     }
     for (const value of registers.records.registers()) if (value.holder === selfId) this.follow(value);
     const volumes = [...this.#volumes.values()].filter(({ mount }) => takesPart(mount.value, nodeId));

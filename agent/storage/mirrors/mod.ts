@@ -11,7 +11,7 @@ import type { Registry } from "prom-client";
 import type { Reclaim } from "../../../runtime/kernel/disk_level.ts";
 import { CopyService, MirrorService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { type BlockStore, SHUTDOWN_FLUSH_MS } from "../../../runtime/mirror/contract.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
 import { startsNothing } from "../../cluster/core/liveness/conditions.ts";
@@ -189,7 +189,7 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
       );
     },
     async [Symbol.asyncDispose]() {
-      closing.abort(new RuntimeError("canceled", "Cannot go on: the agent is stopping"));
+      closing.abort(cannot("go on", "canceled", "the agent is stopping"));
       await Promise.all([held[Symbol.asyncDispose](), maintenance]);
     },
   };

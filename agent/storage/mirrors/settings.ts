@@ -1,6 +1,6 @@
 import { formatSize } from "../../../runtime/kernel/disk_level.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { exists } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
@@ -107,9 +107,7 @@ export class SettingsManager {
     const isOwnUsable = await this.#context.files.refusal(0) === undefined;
     const needed = { count: settings.wanted - Number(isOwnUsable), includesSpare: hasSpare(settings) };
     const reason = copies === 1 ? undefined : await placementProblem(this.#context, needed);
-    if (reason !== undefined) {
-      throw new RuntimeError("precondition", `Cannot keep ${copies} copies of new volumes: ${reason}`);
-    }
+    if (reason !== undefined) throw cannot(`keep ${copies} copies of new volumes`, "precondition", reason);
     const hasMinimum = copies > 1 && minCopies > 0;
     await this.#records.put(DEFAULT_KEY, Uint8Array.of(copies, ...hasMinimum ? [minCopies] : []));
   }
@@ -160,7 +158,7 @@ export class SettingsManager {
     if (reason === undefined) return;
     const wouldFitIfEmpty = await placementProblem(this.#context, needed) === undefined;
     const copies = chosenCopiesOf(settings);
-    throw new RuntimeError("precondition", `Cannot keep ${copies} copies of the volumes: ${reason}`, {
+    throw cannot(`keep ${copies} copies of the volumes`, "precondition", reason, {
       tag: wouldFitIfEmpty ? "volume-disk-full" : undefined,
     });
   }

@@ -725,7 +725,8 @@ export class VolumeMount {
       // The volume has too few copies in sync. Ask other nodes (witnesses) whether this node or its mirrors
       // are at fault. If this node's network is the cause, the witnesses make a mirror take over.
       if (!isCleared && this.#needsVerdict) await askWitnesses(this.#context, this.value);
-      throw new CopiesMissingError("unavailable", this.#unavailable(step.value));
+      const { code, reason, action } = this.#unavailable(step.value);
+      throw new CopiesMissingError(code, reason, { action });
     }
     this.#isUnfinished = false;
     this.#suspicion = undefined;

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import type { IncomingVolumes } from "../../../runtime/volumes/incoming_volumes.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
@@ -191,10 +191,8 @@ export class Handover implements VolumeHandover {
   #registerOf(name: string, { volumeId }: VolumeCopy): Register {
     const known = this.#options.copies.cluster.registers.records.get(volumeId);
     if (known !== undefined) return known;
-    throw new RuntimeError(
-      "unavailable",
-      `Cannot receive volume "${name}": this node has not learned of it from the cluster yet`,
-    );
+    const reason = "this node has not learned of it from the cluster yet";
+    throw cannot(`receive volume "${name}"`, "unavailable", reason);
   }
 
   #isOwn(volume: StoredVolume | undefined): boolean {

@@ -1,7 +1,7 @@
 import { isDeepStrictEqual } from "node:util";
 import type { Deadline, Deadlines, Fence } from "../../../runtime/container/fence.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
@@ -137,7 +137,7 @@ export class Leases implements AsyncDisposable {
     if (isValid()) await this.#adjust(lease);
     if (!isValid() && !lasts(await this.#endMs([this.#deadline(lease, lease.endMs ?? 0)]))) {
       const reason = this.#whyUnconfirmed(this.#valueOf(lease)!);
-      throw new RuntimeError("unavailable", { action: `use volume "${volume.name}"`, reason });
+      throw cannot(`use volume "${volume.name}"`, "unavailable", reason);
     }
     // The watchdog, which kills workloads whose lease has expired, needs a deadline for each leased volume.
     // Only a renewal by a majority of the voters sets one. If there has been none, use a time in the past,

@@ -1,6 +1,6 @@
 import { posix } from "node:path";
 import type { ContainerMount } from "../../../runtime/engine.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isMissing } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { isWithin } from "../../../runtime/lib/paths.ts";
@@ -59,12 +59,10 @@ async function requireDisk(path: string, { sourceDisks, nodeName }: DiskOptions)
   const mountPoint = await sourceDisks.unmountedAt(path);
   if (mountPoint === undefined) return;
   const shown = path.slice(0, 256);
-  throw new RuntimeError(
-    "unavailable",
-    `Cannot mount "${shown}": its file system is not mounted at ${mountPoint.slice(0, 256)}; mount it, or ` +
-      `if you have moved the files off it, run this as root on ${nodeName}: ` +
-      commandLine`hypercore node forget-disk ${shown}`,
-  );
+  const reason = `its file system is not mounted at ${mountPoint.slice(0, 256)}; mount it, or ` +
+    `if you have moved the files off it, run this as root on ${nodeName}: ` +
+    commandLine`hypercore node forget-disk ${shown}`;
+  throw cannot(`mount "${shown}"`, "unavailable", reason);
 }
 
 /** Throws `unavailable` if a writable mount's source has a write block, which the workload would keep. */
@@ -73,12 +71,8 @@ function requireWritable(mounts: readonly ContainerMount[]): void {
   const blocks = paths.length === 0 ? [] : readWriteBlocks();
   const blocked = paths.find((path) => blocks.some((block) => isWithin(path, block.path)));
   if (blocked === undefined) return;
-  throw new RuntimeError(
-    "unavailable",
-    `Cannot mount "${
-      blocked.slice(0, 256)
-    }": it is being converted to a managed directory; wait for "hypercore up" to end`,
-  );
+  const reason = 'it is being converted to a managed directory; wait for "hypercore up" to end';
+  throw cannot(`mount "${blocked.slice(0, 256)}"`, "unavailable", reason);
 }
 
 /** Returns the distinct sources of the bind mounts that may hold a workload's data. */
@@ -88,8 +82,6 @@ function hostPathsOf(mounts: readonly ContainerMount[]): string[] {
 }
 
 function absence(path: string): RuntimeError {
-  return new RuntimeError(
-    "unavailable",
-    `Cannot mount "${path.slice(0, 256)}": it does not exist on the node; put it back, or create it`,
-  );
+  const reason = "it does not exist on the node; put it back, or create it";
+  return cannot(`mount "${path.slice(0, 256)}"`, "unavailable", reason);
 }

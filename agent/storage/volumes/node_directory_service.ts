@@ -1,6 +1,6 @@
 import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import type { NodeFolderService } from "../../../proto/gen/hypercore/v1/node_folder_pb.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { isRoot, principalOf, slotHolder } from "../../rpc/principal.ts";
 import { MAX_DIRECTORIES } from "../../spec/directory_volumes.ts";
@@ -44,15 +44,12 @@ export function nodeDirectories(options: DirectoryCopiesOptions): ServiceImpl<ty
  */
 function requireRoot(context: HandlerContext): void {
   if (isRoot(principalOf(context))) return;
-  throw new RuntimeError(
-    "denied",
-    "Cannot copy a directory: only root on the node can do that, without a token",
-  );
+  throw cannot("copy a directory", "denied", "only root on the node can do that, without a token");
 }
 
 function copyError({ path, volume }: { path?: string; volume: string }, cause: unknown): RuntimeError {
   const reason = cause instanceof RuntimeError && cause.field === undefined ? cause.reason : reasonOf(cause);
   const subject = path === undefined ? "the changes" : `"${path.slice(0, 512)}"`;
   const action = `copy ${subject} to volume "${volume.slice(0, 128)}"`;
-  return new RuntimeError("precondition", { action, reason }, { cause });
+  return cannot(action, "precondition", reason, { cause });
 }

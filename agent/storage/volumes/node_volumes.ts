@@ -2,7 +2,7 @@ import { statfs } from "node:fs/promises";
 import type { Reclaim } from "../../../runtime/kernel/disk_level.ts";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { makeDirectory } from "../../../runtime/lib/files.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import {
@@ -496,10 +496,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     if (!isRequired) return;
     await this.#requireUnmanaged(name);
     // The directory has lost its home node since the called node looked, and may still have its files.
-    throw new RuntimeError(
-      "precondition",
-      `Cannot remove volume "${name}": it is a managed directory; ${MOUNT_AND_EMPTY}`,
-    );
+    throw cannot(`remove volume "${name}"`, "precondition", `it is a managed directory; ${MOUNT_AND_EMPTY}`);
   }
 
   /**
@@ -508,8 +505,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    */
   async #requireUnmanaged(name: string): Promise<void> {
     const { managedDirectories, cluster: { registers } } = this.copies;
-    const refuse = (reason: string) =>
-      new RuntimeError("precondition", `Cannot remove volume "${name}": ${reason}`);
+    const refuse = (reason: string) => cannot(`remove volume "${name}"`, "precondition", reason);
     for (const { application, node, folders, isLost } of registers.records.homes.all()) {
       const directory = folders.find(({ volume }) => volume === name);
       if (directory === undefined) continue;
@@ -573,7 +569,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     );
     if (after.holder !== "") {
       const reason = `it is on node "${after.holderName}" now`;
-      throw new RuntimeError("precondition", `Cannot discard volume "${name}": ${reason}`);
+      throw cannot(`discard volume "${name}"`, "precondition", reason);
     }
     cluster.note(`volume "${name}" was discarded`, name);
   }
@@ -643,11 +639,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const freeBytes = bavail * bsize - diskReserve * blocks * bsize;
     if (neededBytes < freeBytes) return;
     const [needed, free] = [neededBytes, freeBytes].map((bytes) => Math.max(0, Math.ceil(bytes / 2 ** 20)));
-    throw new RuntimeError(
-      "exhausted",
-      { action, reason: `${needed} MiB are needed, ${free} MiB are free` },
-      { tag: "volume-disk-full" },
-    );
+    const reason = `${needed} MiB are needed, ${free} MiB are free`;
+    throw cannot(action, "exhausted", reason, { tag: "volume-disk-full" });
   }
 
   /**
@@ -692,7 +685,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     if (primaries.length > 0) {
       const nodes = primaries.map(({ nodeName }) => `"${nodeName}"`).join(" and ");
       const reason = `it exists already, on ${nodes}; choose another name`;
-      throw new RuntimeError("precondition", { action: `create volume "${name}"`, reason });
+      throw cannot(`create volume "${name}"`, "precondition", reason);
     }
     const reason = cluster.uncertainty() ?? await cluster.objection(name);
     if (reason !== undefined) throw refusal(name, reason);
@@ -735,5 +728,5 @@ export function dataIsOn(primaries: readonly Pick<VolumePrimary, "nodeName">[]):
 }
 
 function refusal(name: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", { action: `use volume "${name}"`, reason });
+  return cannot(`use volume "${name}"`, "precondition", reason);
 }

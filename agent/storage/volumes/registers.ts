@@ -3,7 +3,7 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import { RegisterService } from "../../../proto/gen/hypercore/v1/register_pb.ts";
 import { AbortScope, allDone, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
 import {
@@ -115,10 +115,8 @@ export class Registers {
   service(): ServiceImpl<typeof RegisterService> {
     const requireSelf = (voterId: string) => {
       if (voterId !== this.voter.id) {
-        throw new RuntimeError(
-          "not-found",
-          "Cannot vote: the request is for another voter id; this node may have been reinstalled",
-        );
+        const reason = "the request is for another voter id; this node may have been reinstalled";
+        throw cannot("vote", "not-found", reason);
       }
     };
     return {
@@ -132,7 +130,7 @@ export class Registers {
         const { voterId, base, ballot, value, isRecovery } = plain(request);
         requireSelf(voterId);
         if (!isRegister(base) || (value !== undefined && !(isRegister(value) && value.id === base.id))) {
-          throw new RuntimeError("invalid", "Cannot vote: the value is malformed");
+          throw cannot("vote", "invalid", "the value is malformed");
         }
         const { chosen, promised, accepted } = isRecovery
           ? this.votes.peek(base)
@@ -215,10 +213,7 @@ export class Registers {
       if (await this.#drive(changeInTransaction(ordered, randomId()), known) !== "undone") return;
     }
     const reason = "other nodes keep changing the volumes that are used with it; try again";
-    throw new RuntimeError(
-      "unavailable",
-      `Cannot agree on the state of volume "${known[0].name}": ${reason}`,
-    );
+    throw cannot(`agree on the state of volume "${known[0].name}"`, "unavailable", reason);
   }
 
   /**
@@ -299,10 +294,7 @@ export class Registers {
       const base = latest.get(id) ?? this.records.get(id);
       if (base === undefined) {
         const reason = "this node has not learned of a volume that is used with it yet";
-        throw new RuntimeError(
-          "unavailable",
-          `Cannot agree on the state of volume "${known[0].name}": ${reason}`,
-        );
+        throw cannot(`agree on the state of volume "${known[0].name}"`, "unavailable", reason);
       }
       const { value, isCurrent } = await this.#propose(base, update);
       if (!isCurrent) throw noMajority(value);
@@ -409,5 +401,5 @@ export function noMajority({ name, voters }: Register): RuntimeError {
   const reason = voters.length === 1
     ? "the node that tracks its owner does not respond"
     : `no majority of the ${voters.length} nodes that track its owner is reachable`;
-  return new RuntimeError("unavailable", `Cannot agree on the state of volume "${name}": ${reason}`);
+  return cannot(`agree on the state of volume "${name}"`, "unavailable", reason);
 }

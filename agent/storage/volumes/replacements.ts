@@ -1,5 +1,5 @@
 import { allDone } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { directories, readIfExists, syncDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { VolumeStore } from "../../../runtime/volumes/mod.ts";
@@ -269,7 +269,7 @@ export class Replacements {
 
   #staged(id: string): VolumeStore {
     if (/^[0-9a-f]{16}$/.test(id)) return new VolumeStore(`${this.#options.store.dir}/${PREFIX}${id}`);
-    throw new RuntimeError("invalid", `Cannot use restore "${id.slice(0, 64)}": the id is malformed`);
+    throw cannot(`use restore "${id.slice(0, 64)}"`, "invalid", "the id is malformed");
   }
 
   #path(id: string): string {
@@ -309,5 +309,5 @@ function isAccepted({ copyId, oldCopyId, untilMs, image }: ReplacedVolume, value
 }
 
 function refusal(name: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot restore volume "${name}": ${reason}`);
+  return cannot(`restore volume "${name}"`, "precondition", reason);
 }

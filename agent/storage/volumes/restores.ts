@@ -1,4 +1,4 @@
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import type { StoredVolume, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { type Epoch, firstValue, nextCopy, rewind, takeOver } from "./core/epochs.ts";
 import { PLAIN, wantsImage } from "./core/mirroring.ts";
@@ -213,10 +213,7 @@ export class Restores {
       for (const [i, { atMs }] of restores.entries()) {
         const volume = volumes[i];
         if (copies.stateOf(volume) !== "current") {
-          throw new RuntimeError(
-            "precondition",
-            `Cannot restore volume "${volume.name}": it has changed meanwhile`,
-          );
+          throw cannot(`restore volume "${volume.name}"`, "precondition", "it has changed meanwhile");
         }
         await store.put(volume);
         await copies.mirrors?.images.adopt(store.path(volume.name), volume.copy!);

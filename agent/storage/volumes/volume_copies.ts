@@ -1,5 +1,5 @@
 import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
@@ -145,7 +145,7 @@ export class VolumeCopies implements AsyncDisposable {
   /** This node's view of the cluster. Throws `unavailable` until the node has joined. */
   get cluster(): VolumeCluster {
     if (this.#member !== undefined) return this.#member.cluster;
-    throw new RuntimeError("unavailable", "Cannot use volumes: this node is joining the cluster");
+    throw cannot("use volumes", "unavailable", "this node is joining the cluster");
   }
 
   /**
@@ -248,10 +248,7 @@ export class VolumeCopies implements AsyncDisposable {
       const volume = await store.get(name);
       await this.#askOnce(volume?.copy);
       if (this.reserved.has(name)) {
-        throw new RuntimeError("unavailable", {
-          action: `use volume "${name}"`,
-          reason: this.reserved.get(name)!,
-        });
+        throw cannot(`use volume "${name}"`, "unavailable", this.reserved.get(name)!);
       }
       if (volume === undefined || volume.isReleased || this.stateOf(volume) !== "current") {
         await this.lock.run(name, () => this.#reclaim(name, takesBack), { signal });
@@ -386,7 +383,7 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#closing.abort(new RuntimeError("canceled", "Cannot go on: the agent is stopping"));
+    this.#closing.abort(cannot("go on", "canceled", "the agent is stopping"));
     await this.#running;
     await Promise.all(this.#settling);
   }
@@ -439,8 +436,7 @@ export class VolumeCopies implements AsyncDisposable {
   async #reclaim(name: string, takesBack: boolean): Promise<void> {
     const { store } = this.#options;
     const { registers } = this.cluster;
-    const refuse = (reason: string) =>
-      new RuntimeError("unavailable", { action: `use volume "${name}"`, reason });
+    const refuse = (reason: string) => cannot(`use volume "${name}"`, "unavailable", reason);
     let outdated = await this.#checkOutdated(name);
     const volume = await store.get(name);
     if (volume === undefined) throw refuse("this node does not have it");
@@ -505,19 +501,15 @@ export class VolumeCopies implements AsyncDisposable {
       return void await store.put({ ...volume, copy: { id, volumeId: own.id, generation, epoch } });
     }
     if (isBehind) {
-      throw new RuntimeError(
-        "unavailable",
-        { action: `use volume "${name}"`, reason: "this node has not synchronized with the cluster yet" },
-      );
+      const reason = "this node has not synchronized with the cluster yet";
+      throw cannot(`use volume "${name}"`, "unavailable", reason);
     }
     if (primaries.length > 0) return { volume, reason: `is on node "${primaries[0].nodeName}"` };
     if (volume.copy !== undefined && records.get(volume.copy.volumeId) === undefined) {
       // The volume is on this disk, but this node has no cluster record of it. Ask other members before
       // registering it as new, because a node that has just joined may not have received the records yet.
       const doubt = this.cluster.uncertainty() ?? await this.cluster.objection(name);
-      if (doubt !== undefined) {
-        throw new RuntimeError("unavailable", { action: `use volume "${name}"`, reason: doubt });
-      }
+      if (doubt !== undefined) throw cannot(`use volume "${name}"`, "unavailable", doubt);
     }
     await this.#registerExisting(volume);
   }

@@ -1,5 +1,5 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { counted } from "../../../runtime/lib/progress.ts";
 import { packFiles, volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { adviseSnapshots } from "../../spec/advice.ts";
@@ -51,8 +51,7 @@ export class VolumeExports {
       const archive = needsSnapshot ? this.#packSnapshot(volume, signal) : packFiles(volume.path, signal);
       yield* counted(archive, operation.report);
     } catch (cause) {
-      const message = `Cannot export volume "${name.slice(0, 128)}": ${reasonOf(cause)}`;
-      throw new RuntimeError("precondition", message, { cause });
+      throw cannot(`export volume "${name.slice(0, 128)}"`, "precondition", reasonOf(cause), { cause });
     }
   }
 

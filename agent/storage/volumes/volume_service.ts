@@ -15,7 +15,7 @@ import {
   VolumeService,
 } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { FolderVolume } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { unpackFiles, volumeSizes } from "../../../runtime/volumes/file_tools.ts";
 import { isAnonymous, isOfSlot, workloadOfVolume } from "../../../runtime/volumes/generated_names.ts";
@@ -392,10 +392,7 @@ function messagesOf(backups: readonly ListedBackup[] = []): VolumeBackup[] {
 }
 
 export function notFound(name: string): RuntimeError {
-  return new RuntimeError(
-    "not-found",
-    `Cannot find volume "${name.slice(0, 128)}": no reachable node has it`,
-  );
+  return cannot(`find volume "${name.slice(0, 128)}"`, "not-found", "no reachable node has it");
 }
 
 /** Maximum number of volumes that a node exports or imports concurrently. Further ones get `resource_exhausted`. */
@@ -500,7 +497,7 @@ async function takeStart(
   const first = await rest.next();
   const start = first.done ? undefined : first.value.request;
   if (start?.case === "start") return { start: start.value, rest };
-  throw new RuntimeError("invalid", "Cannot import a volume: no name was given");
+  throw cannot("import a volume", "invalid", "no name was given");
 }
 
 async function* dataOf(messages: Messages): AsyncGenerator<Uint8Array> {
@@ -531,5 +528,5 @@ async function* withFreeSpace(
 }
 
 export function refusal(action: string, name: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot ${action} volume "${name.slice(0, 128)}": ${reason}`);
+  return cannot(`${action} volume "${name.slice(0, 128)}"`, "precondition", reason);
 }

@@ -1,5 +1,5 @@
 import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Register, Vote, Voter } from "./core/register.ts";
 import type { VoteStore } from "./vote_store.ts";
@@ -92,7 +92,7 @@ export class VoteRecovery {
     if (this.#hasJoined) return;
     using deadline = new AbortScope([], { timeoutMs: JOIN_MS });
     await untilAborted(this.#joined.promise, deadline.signal).catch((cause) => {
-      throw new RuntimeError("unavailable", "Cannot vote: this node is joining the cluster", { cause });
+      throw cannot("vote", "unavailable", "this node is joining the cluster", { cause });
     });
   }
 

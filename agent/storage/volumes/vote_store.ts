@@ -1,4 +1,4 @@
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
 import { journalBytes, readJournal } from "../../cluster/records/core/journal.ts";
@@ -157,7 +157,7 @@ export class VoteStore implements AsyncDisposable {
         this.#appended = 0;
       } else if (votes.length > 0) await disk.append(encode(votes));
     } catch (cause) {
-      throw new RuntimeError("failed", `Cannot store votes: ${reasonOf(cause)}`, { cause });
+      throw cannot("store votes", "failed", reasonOf(cause), { cause });
     }
     this.#appended += votes.length;
     for (const vote of votes) {

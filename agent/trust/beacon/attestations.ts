@@ -7,7 +7,7 @@ import {
   ErrorResponseSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AttestRequest, AttestResponseSchema } from "../../../proto/gen/hypercore/v1/beacon_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import {
   attest,
@@ -141,16 +141,11 @@ export class Attestations {
     const text = request.type || (request.workload === "" ? "NODE_IDENTITY" : "WORKLOAD");
     const type = ATTESTATION_TYPES.find((each) => each === text);
     if (type === undefined) {
-      throw new RuntimeError(
-        "invalid",
-        `Cannot attest "${text.slice(0, 40)}": it must be one of ${ATTESTATION_TYPES.join(", ")}`,
-      );
+      const reason = `it must be one of ${ATTESTATION_TYPES.join(", ")}`;
+      throw cannot(`attest "${text.slice(0, 40)}"`, "invalid", reason);
     }
     if ((type === "WORKLOAD") !== (request.workload !== "")) {
-      throw new RuntimeError(
-        "invalid",
-        "Cannot attest: the type WORKLOAD needs a workload, and other types take none",
-      );
+      throw cannot("attest", "invalid", "the type WORKLOAD needs a workload, and other types take none");
     }
     if (type !== "WORKLOAD") return { nodeId: view.nodeId(request.node), type, workload: undefined };
     const found = view.find(request.workload);

@@ -2,7 +2,7 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { BeaconService, BeaconViewSchema } from "../../../proto/gen/hypercore/v1/beacon_pb.ts";
 import type { IdentityService } from "../../../proto/gen/hypercore/v1/identity_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { wrapError } from "../../../runtime/lib/errors.ts";
 import type { AttestedAttributes } from "./attestation.ts";
 import type { NodeSummary } from "../../cluster/core/reads.ts";
 import { slotHolder } from "../../rpc/principal.ts";
@@ -101,7 +101,7 @@ export function identityService(
         await identity.rotate(Date.now());
         options.onRotated();
       } catch (error) {
-        throw new RuntimeError("failed", (error as Error).message, { cause: error });
+        throw wrapError(error, "failed");
       }
       return message();
     },

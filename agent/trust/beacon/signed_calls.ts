@@ -1,5 +1,5 @@
 import type { HandlerContext } from "@connectrpc/connect";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { type Command, isSignedCommand } from "./signed_command.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import { callerOf } from "../../cluster/peer/mod.ts";
@@ -32,9 +32,6 @@ export class SignedCalls {
     if (
       publicKey !== undefined && isSignedCommand(context.requestHeader, { ...command, from, to, publicKey })
     ) return;
-    throw new RuntimeError(
-      "denied",
-      `Cannot accept the command for workload "${command.id}": it is not signed`,
-    );
+    throw cannot(`accept the command for workload "${command.id}"`, "denied", "it is not signed");
   }
 }

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { compareTexts } from "../../../runtime/lib/text.ts";
 import { allocatedBytes, askedMemoryText } from "../../spec/resources.ts";
 import type { Candidate, PlacementRequest, Violation } from "./candidates.ts";
@@ -62,10 +62,8 @@ export function evaluate(
   options: EvaluateOptions = {},
 ): Evaluation {
   if (nodes.length > MAX_CANDIDATES) {
-    throw new RuntimeError(
-      "exhausted",
-      `Cannot evaluate policy "${policy.name}": ${nodes.length} nodes, at most ${MAX_CANDIDATES}`,
-    );
+    const reason = `${nodes.length} nodes, at most ${MAX_CANDIDATES}`;
+    throw cannot(`evaluate policy "${policy.name}"`, "exhausted", reason);
   }
   const judged = options.only === undefined ? nodes : nodes.filter(options.only);
   const layers = layersOf(policy).map((layer) => new Layer(layer, request, nodes));
@@ -244,11 +242,8 @@ export function judgements(evaluation: Evaluation): (nodeId: string) => Judgemen
 export function checkRequest(evaluation: Evaluation, options: { policy: Policy; what: string }): void {
   const refusing = evaluation.request.filter(({ advisory }) => !advisory);
   if (refusing.length === 0) return;
-  throw new RuntimeError(
-    "denied",
-    { action: `place "${options.what}"`, reason: refusalText(options.policy, refusing) },
-    { tag: "unplaced" },
-  );
+  const reason = refusalText(options.policy, refusing);
+  throw cannot(`place "${options.what}"`, "denied", reason, { tag: "unplaced" });
 }
 
 /**

@@ -1,4 +1,4 @@
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { SignatureRule } from "../../../runtime/image/mod.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { NetworkRules } from "../../../runtime/contract/network_rules.ts";
@@ -73,11 +73,8 @@ export class PolicyGate {
     const { policy, text } = name === "" ? await store.parse(policyJson) : await store.named(name);
     const bytes = new TextEncoder().encode(text).length;
     if (bytes > MAX_SPAWN_POLICY_BYTES) {
-      throw new RuntimeError(
-        "invalid",
-        `Cannot use policy "${policy.name}": it has ${bytes} bytes, ` +
-          `the limit for a spawn is ${MAX_SPAWN_POLICY_BYTES}`,
-      );
+      const reason = `it has ${bytes} bytes, the limit for a spawn is ${MAX_SPAWN_POLICY_BYTES}`;
+      throw cannot(`use policy "${policy.name}"`, "invalid", reason);
     }
     return { own: policy, policyJson: text };
   }
@@ -204,9 +201,7 @@ export class PolicyGate {
         error: reason,
       });
       if (policy.onFailure === "permissive") return undefined;
-      throw new RuntimeError("failed", `Cannot evaluate policy "${policy.name}": ${reason}`, {
-        cause: error,
-      });
+      throw cannot(`evaluate policy "${policy.name}"`, "failed", reason, { cause: error });
     }
   }
 
@@ -258,5 +253,5 @@ export function refusal(policy: Policy, reasons: readonly Violation[], node: str
   const ofNode = ({ rule }: Violation) =>
     rule.startsWith("rules.") || rule === CAPACITY_RULE || rule === CORDON_RULE;
   const code = reasons.every(ofNode) ? "precondition" : "denied";
-  return new RuntimeError(code, `Cannot admit the workload on "${node}": ${refusalText(policy, reasons)}`);
+  return cannot(`admit the workload on "${node}"`, code, refusalText(policy, reasons));
 }

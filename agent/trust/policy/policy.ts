@@ -245,7 +245,7 @@ export class PolicyError extends RuntimeError {
   /** `source` names the policy in the message: the path of its file, or "of the request" for the policy in a spawn request. */
   constructor(readonly source: string, readonly problems: readonly Problem[], options?: ErrorOptions) {
     const more = problems.length > 1 ? ` (and ${problems.length - 1} more)` : "";
-    super("invalid", `Cannot use policy "${source}": ${problemText(problems[0])}${more}`, options);
+    super("invalid", `${problemText(problems[0])}${more}`, { action: `use policy "${source}"`, ...options });
   }
 }
 

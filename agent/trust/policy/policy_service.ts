@@ -2,7 +2,7 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ExplainResponseSchema, PolicyService } from "../../../proto/gen/hypercore/v1/policy_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { principalOf } from "../../rpc/principal.ts";
 import type { Candidate, PlacementRequest, Violation } from "./candidates.ts";
 import { evaluate, type RankedNode } from "./evaluate.ts";
@@ -52,14 +52,12 @@ export function policyService(options: PolicyServiceOptions): ServiceImpl<typeof
       };
     },
     async explain({ request, alone }, context) {
-      if (request === undefined) {
-        throw new RuntimeError("invalid", "Cannot explain: the message has no request");
-      }
+      if (request === undefined) throw cannot("explain", "invalid", "the message has no request");
       const isReader = principalOf(context)?.role === "read";
       if (isReader) refuseProbing(request);
       const { own } = await gate.choose(request);
       if (alone && own === undefined) {
-        throw new RuntimeError("invalid", "Cannot explain the request's own policy: it has none");
+        throw cannot("explain the request's own policy", "invalid", "it has none");
       }
       const policy = (alone ? own : gate.effective(own)) ?? NO_POLICY;
       if (isReader) refuseGuess(policy, request);
@@ -72,20 +70,17 @@ export function policyService(options: PolicyServiceOptions): ServiceImpl<typeof
 function refuseProbing({ policyJson }: VmSpawnRequest): void {
   const key = policyJson === "" ? undefined : keyAboutOthers(policyJson);
   if (key === undefined) return;
-  throw new RuntimeError(
-    "denied",
-    `Cannot explain a policy with "${key}": it could reveal the labels of workloads; use a token with the role operate`,
-  );
+  const reason = "it could reveal the labels of workloads; use a token with the role operate";
+  throw cannot(`explain a policy with "${key}"`, "denied", reason);
 }
 
 /** Throws `denied` if the explanation would confirm a guess of a label's value. */
 function refuseGuess(policy: Policy, { labels }: VmSpawnRequest): void {
   const name = comparedLabel(policy, labels);
   if (name === undefined) return;
-  throw new RuntimeError(
-    "denied",
-    `Cannot explain a workload with the label "${name}": the policy would reveal whether other workloads have the same value; use a token with the role operate`,
-  );
+  const reason =
+    "the policy would reveal whether other workloads have the same value; use a token with the role operate";
+  throw cannot(`explain a workload with the label "${name}"`, "denied", reason);
 }
 
 function explanation(

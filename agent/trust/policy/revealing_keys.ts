@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { PolicyFile } from "./convert.ts";
 import type { Policy } from "./policy.ts";
 
@@ -35,7 +35,7 @@ export function keyAboutOthers(policyJson: string): string | undefined {
   try {
     file = JSON.parse(policyJson);
   } catch (cause) {
-    throw new RuntimeError("invalid", "Cannot accept policy_json: it is not valid JSON", { cause });
+    throw cannot("accept policy_json", "invalid", "it is not valid JSON", { cause });
   }
   const keys = ["beside", "not_beside", "prefer_beside", "prefer_not_beside", "spread"] as const;
   return keys.find((key) => file?.rules?.[key] !== undefined) ??

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { SignatureResult, SignatureRule } from "../../../runtime/image/mod.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { parseImageName } from "../../../runtime/image/reference.ts";
@@ -73,9 +73,7 @@ class RequiredSignature implements SignatureRule {
     observe?.({ kind: "violation", rule: RULE, mode });
     if (mode === "permissive") return log.warn("policy violated", { policy, rule: RULE, reason });
     log.info("a policy rejected a workload", { policy, reason });
-    throw new RuntimeError(
-      result.isUnknown ? "unavailable" : "not-found",
-      { action: "admit the workload", reason: `policy "${policy}" rejects it: ${RULE}: ${reason}` },
-    );
+    const why = `policy "${policy}" rejects it: ${RULE}: ${reason}`;
+    throw cannot("admit the workload", result.isUnknown ? "unavailable" : "not-found", why);
   }
 }

@@ -1,5 +1,5 @@
 import { Mutex } from "async-mutex";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { decodeText } from "../../../runtime/lib/text_files/decode.ts";
 import { MAX_CACHED_POLICIES, MAX_POLICY_BYTES, PolicyError } from "./policy.ts";
@@ -100,16 +100,11 @@ export class PolicyStore implements AsyncDisposable {
   async named(name: string): Promise<ParsedPolicy> {
     // Validate the policy's name again here, because it becomes part of a file path.
     if (!/^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$/.test(name) || name.includes("..")) {
-      throw new RuntimeError(
-        "invalid",
-        `Cannot use policy "${name.slice(0, 100)}": it is not a valid policy name`,
-      );
+      throw cannot(`use policy "${name.slice(0, 100)}"`, "invalid", "it is not a valid policy name");
     }
     const file = `${this.#options.policyDir}/${name}.json`;
     const stamp = await stampOf(file);
-    if (stamp === "") {
-      throw new RuntimeError("not-found", `Cannot use policy "${name}": this node has no file "${file}"`);
-    }
+    if (stamp === "") throw cannot(`use policy "${name}"`, "not-found", `this node has no file "${file}"`);
     const known = this.#named.get(name);
     if (known?.stamp === stamp) return known.parsed;
     const parsed = await this.#read(file);

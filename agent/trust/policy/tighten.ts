@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import {
   type EgressRule,
   intersectPorts,
@@ -157,10 +157,8 @@ function intersectEgress(a: readonly EgressRule[], b: readonly EgressRule[]): Eg
     }
   }
   if (rules.size > MAX_NETWORK_RULES) {
-    throw new RuntimeError(
-      "exhausted",
-      `Cannot combine network policies: together they have ${rules.size} egress rules, at most ${MAX_NETWORK_RULES}`,
-    );
+    const reason = `together they have ${rules.size} egress rules, at most ${MAX_NETWORK_RULES}`;
+    throw cannot("combine network policies", "exhausted", reason);
   }
   return [...rules.values()];
 }

@@ -1,6 +1,6 @@
 import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import type { ProofService } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { principalOf, scopeOf, slotHolder } from "../../rpc/principal.ts";
 import type { IdentityClaim, NodeIdentity } from "../beacon/identity.ts";
@@ -43,7 +43,7 @@ export function clusterProofs(options: ClusterProofsOptions): ServiceImpl<typeof
       const { logs, missing } = await collect(isVisible ? currentId : id, context);
       const newest = oldestFirst(logs).at(-1);
       if (newest === undefined && missing.length > 0) {
-        throw new RuntimeError("unavailable", `Cannot show the proofs of "${id}": ${missing.join("; ")}`);
+        throw cannot(`show the proofs of "${id}"`, "unavailable", missing.join("; "));
       }
       const { workloadId = currentId ?? id, lines = [] } = newest ?? {};
       const entries = newestLines(lines, count);
@@ -95,7 +95,7 @@ function sectionOf({ file, workloadId, nodeId }: CollectedLog): Section {
   const read = parseExport(file);
   if ("claim" in read && read.claim.nodeId === nodeId) return read;
   const reason = `node ${nodeId} sent an invalid log`;
-  throw new RuntimeError("failed", `Cannot export the proofs of workload "${workloadId}": ${reason}`);
+  throw cannot(`export the proofs of workload "${workloadId}"`, "failed", reason);
 }
 
 /**
@@ -107,8 +107,6 @@ function refuseLabelValues(
   context: HandlerContext,
 ): void {
   if (principalOf(context)?.role !== "read" || !lines.some(hasLabelValues)) return;
-  throw new RuntimeError(
-    "denied",
-    `Cannot show the first proof of workload "${workloadId}": an earlier release stored the values of labels in it; use a token with the role operate`,
-  );
+  const reason = "an earlier release stored the values of labels in it; use a token with the role operate";
+  throw cannot(`show the first proof of workload "${workloadId}"`, "denied", reason);
 }

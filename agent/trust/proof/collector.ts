@@ -1,5 +1,5 @@
 import { NodeProofService, ProofService } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isUnimplemented } from "../../rpc/errors.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
@@ -97,7 +97,7 @@ export class ProofCollector {
     missing.push(...new Set(silent.map(({ name }) => `node "${name}" did not send its proofs`)));
     if (logs.length > 0 || instances.length > 0) return { logs, missing };
     const reason = ["no node has any", ...missing].join("; ");
-    throw new RuntimeError("not-found", `Cannot find proofs of workload "${text}": ${reason}`);
+    throw cannot(`find proofs of workload "${text}"`, "not-found", reason);
   }
 
   #wanted(text: string, scope: Scope | undefined): Wanted {
@@ -144,7 +144,7 @@ export class ProofCollector {
     await askNodes(core, { ask, signal });
     if (bytes <= MAX_COLLECTED_BYTES) return { logs, answered };
     const reason = `they are larger than ${MAX_COLLECTED_BYTES >> 20} MiB; name one service or replica`;
-    throw new RuntimeError("exhausted", `Cannot collect the proofs of "${wanted.name}": ${reason}`);
+    throw cannot(`collect the proofs of "${wanted.name}"`, "exhausted", reason);
   }
 
   /** Returns the ids of the wanted logs that a node has; undefined if its release can find logs only by id. */

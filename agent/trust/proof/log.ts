@@ -1,5 +1,5 @@
 import { dirname } from "node:path";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, makeDirectory, syncDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { readInto, writeAll } from "../../../runtime/lib/streams.ts";
@@ -146,10 +146,7 @@ export class ProofLogs {
   /** Returns the path of a workload's proof log. Throws `invalid` for an invalid workload id. */
   path(id: string): string {
     if (isId(id)) return `${this.dir}/${id}${SUFFIX}`;
-    throw new RuntimeError(
-      "invalid",
-      `Cannot find proofs of "${id.slice(0, MAX_ID_LENGTH)}": it is not a workload id`,
-    );
+    throw cannot(`find proofs of "${id.slice(0, MAX_ID_LENGTH)}"`, "invalid", "it is not a workload id");
   }
 }
 

@@ -5,7 +5,7 @@ import type {
   ProofSummarySchema,
   VerifyProofResponseSchema,
 } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import type { ProofObservation, ProofRecorder } from "./recorder.ts";
@@ -117,5 +117,5 @@ async function find({ get, recorder }: ProofServiceOptions, idOrName: string): P
     if (!(error instanceof RuntimeError && error.code === "not-found")) throw error;
   }
   if (await recorder.has(key)) return key;
-  throw new RuntimeError("not-found", `Cannot find proofs of workload "${key}": none are kept on this node`);
+  throw cannot(`find proofs of workload "${key}"`, "not-found", "none are kept on this node");
 }

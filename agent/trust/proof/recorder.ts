@@ -1,6 +1,6 @@
 import type { ContainerEngine, ContainerMetrics } from "../../../runtime/engine.ts";
 import { untilAborted } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { canonicalJson, type CanonicalValue } from "../../../runtime/lib/json.ts";
 import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -189,7 +189,7 @@ export class ProofRecorder implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#closing.abort(new RuntimeError("canceled", "Cannot record a proof: the agent is stopping"));
+    this.#closing.abort(cannot("record a proof", "canceled", "the agent is stopping"));
     this.#cancelTimer();
     this.#cancelNotification?.();
     await this.#watching;

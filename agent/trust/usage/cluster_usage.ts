@@ -7,7 +7,7 @@ import type {
   UsageGap,
 } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
 import { nextTurn } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { askNodes, type KnownNode } from "../../rpc/ask_nodes.ts";
 import { isUnimplemented } from "../../rpc/errors.ts";
 import type { Scope } from "../../rpc/scope.ts";
@@ -92,7 +92,7 @@ export class ClusterUsage {
     if (name !== "" && !NAME.test(name)) {
       const reason =
         'it is not the name of an application or of a single workload, or a pattern such as "shop-*"';
-      throw new RuntimeError("invalid", `Cannot show the usage of "${name.slice(0, 128)}": ${reason}`);
+      throw cannot(`show the usage of "${name.slice(0, 128)}"`, "invalid", reason);
     }
     const { sources, nodes } = await this.#survey(signal);
     const wanted = sources.filter(({ day }) =>
@@ -172,15 +172,12 @@ function bodyOf(line: string, { day, holder }: Source): UsageBody {
   const body = peekUsage(line);
   if (body !== undefined) return body;
   const remedy = `delete "usage/${dayKey(day)}.jsonl" in its data directory, and restart its agent`;
-  throw new RuntimeError(
-    "failed",
-    `Cannot read usage from node "${holder.name}": a file is damaged; ${remedy}`,
-  );
+  throw cannot(`read usage from node "${holder.name}"`, "failed", `a file is damaged; ${remedy}`);
 }
 
 /** Rounds the period of a query to hours, and limits it to the time for which usage is kept. */
 function periodOf({ sinceMs, untilMs }: UsageQuery, nowMs: number): Period {
-  const refusal = (reason: string) => new RuntimeError("invalid", `Cannot show usage: ${reason}`);
+  const refusal = (reason: string) => cannot("show usage", "invalid", reason);
   if (![sinceMs, untilMs].every((ms) => ms >= 0 && ms <= MAX_TIME_MS)) {
     throw refusal("since_ms and until_ms must be times in milliseconds since 1970");
   }

@@ -1,7 +1,7 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import { UsageCopyService, type UsageDay, type UsagePart } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
 import { nextTurn } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { Rendezvous } from "../../cluster/core/rendezvous.ts";
 import type { KnownNode } from "../../rpc/ask_nodes.ts";
@@ -109,7 +109,7 @@ export function isNewer(day: UsageDay, other: UsageDay | undefined): boolean {
 
 /** Collects the parts of one day. Throws `invalid` unless the day's node has signed each record. */
 async function receive(parts: AsyncIterable<UsagePart>): Promise<DayContent & { day: UsageDay }> {
-  const refusal = (reason: string) => new RuntimeError("invalid", `Cannot store sums of usage: ${reason}`);
+  const refusal = (reason: string) => cannot("store sums of usage", "invalid", reason);
   const records: { name: string; line: string }[] = [];
   let first: { day: UsageDay; identity: string; keys: Uint8Array[] } | undefined;
   let bytes = 0;

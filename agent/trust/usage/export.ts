@@ -6,7 +6,7 @@ import {
   GetUsageResponseSchema,
   UsageGapSchema,
 } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import type { CanonicalValue } from "../../../runtime/lib/json.ts";
 import { isSameBytes, type NodeIdentity, verifyClaim } from "../beacon/identity.ts";
 import { parseIdentity } from "../proof/export.ts";
@@ -59,16 +59,13 @@ export async function exportUsage(
           maxBytes >> 20
         } MiB; choose a shorter period, or one application`
         : "other exports are using the memory for it; try again when they have finished";
-      throw new RuntimeError("exhausted", `Cannot export usage: ${reason}`);
+      throw cannot("export usage", "exhausted", reason);
     },
   });
   const sections = Array.from(linesByIdentity, ([text, lines]) => {
     const read = parseIdentity(text);
     if ("claim" in read) return { claim: read.claim, lines };
-    throw new RuntimeError(
-      "failed",
-      `Cannot export usage: a node's stored identity is invalid: ${read.reason}`,
-    );
+    throw cannot("export usage", "failed", `a node's stored identity is invalid: ${read.reason}`);
   });
   const stated = toJson(GetUsageResponseSchema, create(GetUsageResponseSchema, { ...period, gaps }), {
     useProtoFieldName: true,

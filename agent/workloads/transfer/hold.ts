@@ -1,5 +1,5 @@
 import { allDone } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { retry } from "../../../runtime/lib/retry.ts";
 import type { WorkloadContext } from "../context.ts";
 import { givenLabels } from "../labels.ts";
@@ -195,5 +195,5 @@ function dropHold(workload: Workload): void {
 }
 
 function refusal(id: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot hand over workload "${id}": ${reason}`);
+  return cannot(`hand over workload "${id}"`, "precondition", reason);
 }

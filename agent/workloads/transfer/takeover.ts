@@ -1,6 +1,6 @@
 import type { ContainerInfo } from "../../../runtime/engine.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { untilAborted } from "../../../runtime/lib/async.ts";
 import { retry } from "../../../runtime/lib/retry.ts";
 import { exclusiveShares } from "../../spec/shares.ts";
@@ -63,7 +63,7 @@ export async function completeMove(
     if (isGiven) await complete(context, workload);
   } catch (cause) {
     decideLater(context, workload);
-    throw new UndecidedMove("unavailable", `Cannot complete the move yet: ${reasonOf(cause)}`, { cause });
+    throw new UndecidedMove("unavailable", reasonOf(cause), { action: "complete the move yet", cause });
   }
   if (!isGiven) throw refusal(workload, "its former node has canceled the move");
   await context.syncRoutes();
@@ -134,7 +134,7 @@ export async function decideNow(context: WorkloadContext, workload: Workload): P
   await decide(context, workload, 0);
   if (workload.stopping !== undefined) return await workload.stopping;
   if (workload.record.takenFrom === undefined) return;
-  throw new RuntimeError("unavailable", `Cannot run workload "${workload.id}" yet: it ${workload.reason}`);
+  throw cannot(`run workload "${workload.id}" yet`, "unavailable", `it ${workload.reason}`);
 }
 
 async function decide(context: WorkloadContext, workload: Workload, failures: number): Promise<void> {
@@ -247,5 +247,5 @@ async function requireUp(context: WorkloadContext, workload: Workload, signal: A
 }
 
 function refusal({ id }: Workload, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot run workload "${id}" on this node: ${reason}`);
+  return cannot(`run workload "${id}" on this node`, "precondition", reason);
 }

@@ -2,7 +2,7 @@ import { isProcessOf } from "../../kernel/processes.ts";
 import { AbortScope, untilAborted } from "../../lib/async.ts";
 import { inLargeChunks } from "../../lib/chunks.ts";
 import { helperEnvironment, killChild } from "../../lib/command.ts";
-import { RuntimeError } from "../../lib/errors.ts";
+import { cannot, RuntimeError } from "../../lib/errors.ts";
 import { syncFileSystem } from "../../lib/files.ts";
 import { memoryCgroupOf, requireSpace } from "./container_memory.ts";
 import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "./container_root.ts";
@@ -49,7 +49,7 @@ export async function openHostRoot(
   } catch {
     // The process no longer exists.
   }
-  throw new RuntimeError("precondition", `Cannot copy files of container "${id}": it has exited`);
+  throw cannot(`copy files of container "${id}"`, "precondition", "it has exited");
 }
 
 /**
@@ -253,9 +253,7 @@ class ConfinedProgram implements AsyncDisposable {
 export async function requireTar(): Promise<void> {
   for (const name of ["tar", "setpriv", "perl"]) {
     await Deno.stat(`/usr/bin/${name}`).catch((error) => {
-      throw new RuntimeError("precondition", `Cannot copy files: the node has no /usr/bin/${name}`, {
-        cause: error,
-      });
+      throw cannot("copy files", "precondition", `the node has no /usr/bin/${name}`, { cause: error });
     });
   }
 }

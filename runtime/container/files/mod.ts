@@ -15,7 +15,7 @@ import { isNotFound } from "../../containerd/errors.ts";
 import type { ProcessSpec } from "../../io/process_spec.ts";
 import { TAR_RECORD_SIZE } from "../../lib/chunks.ts";
 import { AbortScope } from "../../lib/async.ts";
-import { reasonOf, RuntimeError } from "../../lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../lib/errors.ts";
 import { isDirectoryMount, mountsOf } from "../../volumes/container_mounts.ts";
 import { openStoppedRoot } from "./stopped_root.ts";
 import type { ContainerRoot } from "./container_root.ts";
@@ -178,17 +178,15 @@ export class ContainerFiles implements FileAccess {
   /** Checks a path and the state of the container, and opens the container's root directory. Throws RuntimeError. */
   async #enter(id: string, path: string, { mayHaveEnded = false } = {}): Promise<Root> {
     if (!path.startsWith("/") || path.length > MAX_PATH_LENGTH || path.includes("\0")) {
-      throw new RuntimeError("invalid", `Cannot use "${path.slice(0, 256)}": it is not an absolute path`);
+      throw cannot(`use "${path.slice(0, 256)}"`, "invalid", "it is not an absolute path");
     }
     const container = await findContainer(this.#context, id);
     const record = container && decodeRecord(container);
-    if (record?.phase !== "ready") {
-      throw new RuntimeError("not-found", `Cannot copy files of container "${id}": not found`);
-    }
+    if (record?.phase !== "ready") throw cannot(`copy files of container "${id}"`, "not-found", "not found");
     if (record.options.runtime.name !== "runc" && !record.vm) {
       const reason =
         `its runtime "${record.options.runtime.name}" gives no access to them; use exec with tar`;
-      throw new RuntimeError("precondition", `Cannot copy files of container "${id}": ${reason}`);
+      throw cannot(`copy files of container "${id}"`, "precondition", reason);
     }
     const task = await findTask(this.#context, id);
     const spec = originalSpec(decodeJson(container!.spec!) as Record<string, unknown>);
@@ -197,7 +195,7 @@ export class ContainerFiles implements FileAccess {
       if (shares.some(({ target }) => isWithin(posix.resolve(path), target))) {
         const reason =
           `"${path}" is on a network share, which is mounted only while the container runs; start it`;
-        throw new RuntimeError("precondition", `Cannot copy files of container "${id}": ${reason}`);
+        throw cannot(`copy files of container "${id}"`, "precondition", reason);
       }
       if (mayHaveEnded) {
         return await this.#enterEnded(id, {
@@ -206,14 +204,14 @@ export class ContainerFiles implements FileAccess {
           application: applicationByLabels(container!.labels),
         });
       }
-      throw new RuntimeError("precondition", `Cannot copy files to container "${id}": it is not running`);
+      throw cannot(`copy files to container "${id}"`, "precondition", "it is not running");
     }
     // Check first that the servers of the container's network shares respond, because tar would wait for
     // them without a word.
     const silent = shares.length > 0 ? await findSilentShare(task.pid) : undefined;
     if (silent !== undefined) {
       const reason = `the server of its share "${silent}" does not respond; try again once it does`;
-      throw new RuntimeError("unavailable", `Cannot copy files of container "${id}": ${reason}`);
+      throw cannot(`copy files of container "${id}"`, "unavailable", reason);
     }
     const directories = this.#context.folders.of(spec);
     const writesToNode = directories.some(({ options }) => !options.includes("ro"));
@@ -249,8 +247,7 @@ export class ContainerFiles implements FileAccess {
       };
       return { ...await openStoppedRoot(parts), writesToNode: false, owner: ownerOf(spec) };
     } catch (error) {
-      const message = `Cannot copy files of container "${id}": ${reasonOf(error)}`;
-      throw new RuntimeError("precondition", message, { cause: error });
+      throw cannot(`copy files of container "${id}"`, "precondition", reasonOf(error), { cause: error });
     }
   }
 }
@@ -279,9 +276,9 @@ function failure(
   id: string,
   { path, error, signal }: { path: string; error: unknown; signal?: AbortSignal },
 ): RuntimeError {
-  const what = `Cannot ${verb} "${path}" of workload "${id}"`;
-  if (signal?.aborted) return new RuntimeError("canceled", `${what}: canceled`, { cause: error });
+  const action = `${verb} "${path}" of workload "${id}"`;
+  if (signal?.aborted) return cannot(action, "canceled", "canceled", { cause: error });
   const code = error instanceof RuntimeError ? error.code : "failed";
   const reason = error instanceof PathError ? error.reason : reasonOf(error);
-  return new RuntimeError(code, `${what}: ${reason}`, { cause: error });
+  return cannot(action, code, reason, { cause: error });
 }

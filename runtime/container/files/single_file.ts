@@ -9,7 +9,7 @@ import { pipeline } from "node:stream/promises";
 import { extract } from "tar-stream";
 import { type FilePart, type FileUpload, MAX_FILE_BYTES } from "../../contract/file_access.ts";
 import { AbortScope, untilAborted } from "../../lib/async.ts";
-import { isDiskFull, RuntimeError } from "../../lib/errors.ts";
+import { cannot, isDiskFull, RuntimeError } from "../../lib/errors.ts";
 import type { ContainerRoot } from "./container_root.ts";
 
 /** Maximum number of symbolic links that a read follows at the end of a path. */
@@ -47,7 +47,7 @@ export function checkFilePath(path: string): void {
   const parts = path.split("/");
   if (parts[0] === "" && !parts.includes("..") && !["", "."].includes(parts.at(-1)!)) return;
   const reason = 'the absolute path of a file in the workload is needed, without ".."';
-  throw new RuntimeError("invalid", `Cannot use "${path.slice(0, 256)}": ${reason}`);
+  throw cannot(`use "${path.slice(0, 256)}"`, "invalid", reason);
 }
 
 /**

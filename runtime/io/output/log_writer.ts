@@ -9,7 +9,7 @@
 import { cgroupEntries } from "../../containerd/shim_cgroup.ts";
 import { sleep } from "../../lib/async.ts";
 import { runCommand } from "../../lib/command.ts";
-import { RuntimeError } from "../../lib/errors.ts";
+import { cannot, RuntimeError } from "../../lib/errors.ts";
 import { exists, removeAll } from "../../lib/files.ts";
 import { findProgram } from "../../lib/programs.ts";
 import { commandLine } from "../../lib/wording/command_line.ts";
@@ -70,7 +70,7 @@ export async function startWriter(
     timeoutMs: START_TIMEOUT_MS,
   });
   if (result.code === 0 && result.stderr === "") return { stdout, stderr };
-  throw new RuntimeError("failed", `Cannot start the writer of log "${logPath}": ${result.stderr.trim()}`);
+  throw cannot(`start the writer of log "${logPath}"`, "failed", result.stderr.trim());
 }
 
 /**

@@ -1,5 +1,5 @@
 import { AbortScope, untilAborted } from "../../lib/async.ts";
-import { reasonOf, RuntimeError } from "../../lib/errors.ts";
+import { cannot, reasonOf } from "../../lib/errors.ts";
 import { readIfExists, writeAtomically } from "../../lib/files.ts";
 import { checkedId, type CopyContext } from "../context.ts";
 import { BLOCK_BYTES, type RecentWrites, type TrackRequest } from "../contract.ts";
@@ -53,10 +53,10 @@ export class ExportBitmaps {
       await monitor.execute("block-dirty-bitmap-add", { node, name: bitmap, granularity: BLOCK_BYTES });
     } else if (names.includes(bitmap)) {
       await writeAtomically(this.#record, JSON.stringify(request), { isVolatile: true });
-    } else {throw new RuntimeError(
-        "precondition",
-        `Cannot settle bitmap "${bitmap}": this mirror has no such list of changed blocks`,
-      );}
+    } else {
+      const reason = "this mirror has no such list of changed blocks";
+      throw cannot(`settle bitmap "${bitmap}"`, "precondition", reason);
+    }
     const kept = (await this.#settled())?.bitmap;
     for (const name of names.filter((name) => name !== kept)) {
       await monitor.execute("block-dirty-bitmap-remove", { node, name });

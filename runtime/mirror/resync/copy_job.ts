@@ -1,5 +1,5 @@
 import { untilAborted } from "../../lib/async.ts";
-import { isDiskFull, RuntimeError } from "../../lib/errors.ts";
+import { cannot, isDiskFull } from "../../lib/errors.ts";
 import type { Semaphore } from "../../lib/locks.ts";
 import { BLOCK_BYTES, type BlockRange } from "../contract.ts";
 import type { Daemon } from "../daemon.ts";
@@ -139,10 +139,7 @@ export class CopyJob {
       using client = await NbdClient.open(this.#daemon, { name: node, signal: this.#signal });
       for (const request of [() => client.probeWrite(), () => client.flush()]) {
         if (await untilAborted(request().then(() => true, () => false), this.#signal)) {
-          throw new RuntimeError(
-            "failed",
-            "Cannot resync a mirror: QEMU would count the outdated copy as in sync",
-          );
+          throw cannot("resync a mirror", "failed", "QEMU would count the outdated copy as in sync");
         }
       }
       await deleteExports(monitor, (id) => id === node);
@@ -215,10 +212,7 @@ export class CopyJob {
     });
     const job = await this.#finish(limitMs);
     if (job?.error === undefined) return job !== undefined;
-    throw new RuntimeError(
-      isDiskFull(job.error) ? "exhausted" : "failed",
-      `Cannot copy blocks: ${job.error}`,
-    );
+    throw cannot("copy blocks", isDiskFull(job.error) ? "exhausted" : "failed", job.error);
   }
 
   /**

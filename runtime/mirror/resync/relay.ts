@@ -1,7 +1,7 @@
 import { Buffer } from "node:buffer";
 import { closeSync, constants, openSync, writeSync } from "node:fs";
 import { AbortScope, sleep, untilAborted } from "../../lib/async.ts";
-import { reasonOf, RuntimeError } from "../../lib/errors.ts";
+import { cannot, reasonOf } from "../../lib/errors.ts";
 import { Semaphore } from "../../lib/locks.ts";
 import { RECONNECTING_CLIENT, RELAY_PREFIX } from "../back_end.ts";
 import type { CopyContext } from "../context.ts";
@@ -157,7 +157,7 @@ export class Relay {
    * Kills the QEMU daemon that relays the resync's blocks, and makes all calls reject with `reason`. The
    * daemon's directory is kept.
    */
-  async end(reason: unknown = new RuntimeError("canceled", "Cannot copy blocks: canceled")): Promise<void> {
+  async end(reason: unknown = cannot("copy blocks", "canceled", "canceled")): Promise<void> {
     this.#ended.abort(reason);
     await this.daemon.signal("SIGKILL");
   }

@@ -16,7 +16,7 @@
  * @module
  */
 import { allDone } from "../../lib/async.ts";
-import { reasonOf, RuntimeError } from "../../lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../lib/errors.ts";
 import { directories } from "../../lib/files.ts";
 import { Semaphore } from "../../lib/locks.ts";
 import { type BackEnds, RELAY_PREFIX } from "../back_end.ts";
@@ -125,10 +125,9 @@ export class Resyncs {
    * that replicates the volume's writes is replaced. The resyncs continue afterwards.
    */
   async suspend(kept: readonly Peer[] = []): Promise<void> {
-    const reason = new BackEndReplaced(
-      "unavailable",
-      "Cannot resync a mirror: the volume's mirrors are being changed",
-    );
+    const reason = new BackEndReplaced("unavailable", "the volume's mirrors are being changed", {
+      action: "resync a mirror",
+    });
     const others = [...this.#learners].filter(([id]) => !kept.some((peer) => peer.id === id));
     await allDone(others.map(([, { relay }]) => relay.end(reason)));
   }
@@ -258,9 +257,7 @@ export class Resyncs {
 
   async #jobOf(relay: Daemon, signal: AbortSignal): Promise<CopyJob> {
     const back = await this.#parts.backs.current();
-    if (back === undefined) {
-      throw new RuntimeError("unavailable", "Cannot resync a mirror: the volume is not mounted");
-    }
+    if (back === undefined) throw cannot("resync a mirror", "unavailable", "the volume is not mounted");
     return new CopyJob(relay.name, {
       daemon: new Daemon(this.#context, back.name),
       turn: this.#monitor,

@@ -144,6 +144,6 @@ export class LanAddress implements FloatingAddress {
   }
 
   async #ip(...args: string[]): Promise<string> {
-    return stdoutOf(await this.#run({ program: "ip", args, timeoutMs: TIMEOUT_MS }), "ip");
+    return stdoutOf(await this.#run({ program: "ip", args, timeoutMs: TIMEOUT_MS }), { program: "ip" });
   }
 }

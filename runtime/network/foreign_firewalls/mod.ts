@@ -116,7 +116,7 @@ async function iptablesChains(
 async function output(run: RunCommand, program: string, ...args: string[]): Promise<string> {
   try {
     const request = { program, args, timeoutMs: TIMEOUT_MS, maxOutputBytes: MAX_LISTING_BYTES };
-    return stdoutOf(await run(request), "Cannot read the firewall");
+    return stdoutOf(await run(request), { action: "read the firewall" });
   } catch (error) {
     if (error instanceof RuntimeError && error.code === "precondition") return "";
     throw error;

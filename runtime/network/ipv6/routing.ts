@@ -117,7 +117,7 @@ export class Ipv6Routing {
    */
   async #shell(script: string, ...args: string[]): Promise<string[]> {
     const request = { program: "sh", args: ["-c", script, "sh", ...args], timeoutMs: TIMEOUT_MS };
-    return stdoutOf(await this.#run(request), "Cannot set up IPv6 forwarding").split("\n");
+    return stdoutOf(await this.#run(request), { action: "set up IPv6 forwarding" }).split("\n");
   }
 }
 

@@ -1,5 +1,5 @@
 import { lastErrno, libc } from "../../deno/c_library.ts";
-import { RuntimeError } from "../../lib/errors.ts";
+import { cannot } from "../../lib/errors.ts";
 import { formatAddress } from "../../lib/ip_address.ts";
 import { withinNamespace } from "../probe/enter_namespace.ts";
 import { parseMessages, viewOf } from "../netlink_socket.ts";
@@ -70,8 +70,7 @@ export class SocketListing {
 
   *#dump(fd: number, { family, protocol }: { family: number; protocol: ServerSocket["protocol"] }) {
     const { send, recv } = libc;
-    const failed = (reason: string) =>
-      new RuntimeError("failed", `Cannot list ${protocol} sockets: ${reason}`);
+    const failed = (reason: string) => cannot(`list ${protocol} sockets`, "failed", reason);
     send(fd, dumpRequest(family, PROTOCOLS[protocol]), BigInt(REQUEST_BYTES), 0);
     for (let reads = 0; reads < MAX_READS; reads++) {
       // A non-blocking read suffices, because the kernel produces each part of its answer during the call.

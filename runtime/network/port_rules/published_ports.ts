@@ -410,7 +410,7 @@ export class PortForwarding {
 
   async #run(program: string, args: string[], stdin?: string): Promise<string> {
     const request = { program, args, stdin, timeoutMs: TIMEOUT_MS, maxOutputBytes: MAX_LISTING_BYTES };
-    return stdoutOf(await this.options.run(request), `Cannot publish ports: ${program}`);
+    return stdoutOf(await this.options.run(request), { action: "publish ports", program });
   }
 }
 

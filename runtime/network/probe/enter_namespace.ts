@@ -1,5 +1,5 @@
 import { cString, lastErrno, libc } from "../../deno/c_library.ts";
-import { RuntimeError } from "../../lib/errors.ts";
+import { cannot } from "../../lib/errors.ts";
 
 const O_CLOEXEC = 0o2000000, CLONE_NEWNET = 0x4000_0000;
 
@@ -11,7 +11,7 @@ export function withinNamespace<T>(netnsPath: string, create: () => T): T {
   const { open, setns, close } = libc;
   const must = (result: number) => {
     if (result >= 0) return result;
-    throw new RuntimeError("failed", `Cannot enter "${netnsPath}": system error (errno ${lastErrno()})`);
+    throw cannot(`enter "${netnsPath}"`, "failed", `system error (errno ${lastErrno()})`);
   };
   using stack = new DisposableStack();
   const [own, other] = ["/proc/thread-self/ns/net", netnsPath].map((path) =>

@@ -91,5 +91,5 @@ async function output(run: RunCommand, program: string, ...args: string[]): Prom
     timeoutMs: TIMEOUT_MS,
     maxOutputBytes: MAX_LISTING_BYTES,
   });
-  return stdoutOf(result, `Cannot read this machine's ports: ${program}`);
+  return stdoutOf(result, { action: "read this machine's ports", program });
 }

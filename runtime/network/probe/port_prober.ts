@@ -1,6 +1,6 @@
 import { lastErrno, libc } from "../../deno/c_library.ts";
 import { sleep } from "../../lib/async.ts";
-import { RuntimeError } from "../../lib/errors.ts";
+import { cannot } from "../../lib/errors.ts";
 import { parseAddress } from "../../lib/ip_address.ts";
 import { withinNamespace } from "./enter_namespace.ts";
 
@@ -144,10 +144,7 @@ export class PortProber {
 
   #must(result: number, call: string): number {
     if (result >= 0) return result;
-    throw new RuntimeError(
-      "failed",
-      `Cannot probe a port: ${call} fails with error ${lastErrno()}`,
-    );
+    throw cannot("probe a port", "failed", `${call} fails with error ${lastErrno()}`);
   }
 }
 

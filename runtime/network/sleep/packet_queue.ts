@@ -1,5 +1,5 @@
 import { lastErrno, libc, libcAsync } from "../../deno/c_library.ts";
-import { RuntimeError } from "../../lib/errors.ts";
+import { cannot } from "../../lib/errors.ts";
 import { formatAddress } from "../../lib/ip_address.ts";
 import { type NetlinkMessage, parseAttributes, parseMessages, viewOf } from "../netlink_socket.ts";
 
@@ -88,10 +88,9 @@ export class PacketQueue implements AsyncDisposable {
     if (!isSent || first[0]?.type === NLMSG_ERROR) {
       const errno = isSent ? -viewOf(first[0].body).getInt32(0, true) : lastErrno();
       this.#close();
-      throw new RuntimeError(
-        "precondition",
-        `Cannot open netfilter queue "${number}": error ${errno}; it needs the kernel module nfnetlink_queue, and no other program may use it`,
-      );
+      const reason =
+        `error ${errno}; it needs the kernel module nfnetlink_queue, and no other program may use it`;
+      throw cannot(`open netfilter queue "${number}"`, "precondition", reason);
     }
     this.#deliver(first);
     this.#reading = this.#read();

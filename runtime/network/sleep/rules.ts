@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import type { RunCommand } from "../../lib/command.ts";
-import { RuntimeError } from "../../lib/errors.ts";
+import { cannot } from "../../lib/errors.ts";
 import { ipv4Of, ipv6Of } from "../ipv6/addresses.ts";
 import { MAX_LISTING_BYTES } from "../nft.ts";
 import { bucketSet, isOverRate, MAX_WAKE_PACKETS } from "../egress/packet_rates.ts";
@@ -202,7 +202,7 @@ export class SleepRules {
     });
     if (code === 0) return stdout;
     const reason = stderr.trim() || `${program} exited with code ${code}`;
-    throw new RuntimeError("failed", `Cannot queue new connections to workloads: ${reason}`);
+    throw cannot("queue new connections to workloads", "failed", reason);
   }
 }
 

@@ -1,6 +1,6 @@
 import { cString, lastErrno, libc } from "../../deno/c_library.ts";
 import { sleep } from "../../lib/async.ts";
-import { RuntimeError } from "../../lib/errors.ts";
+import { cannot } from "../../lib/errors.ts";
 import { ipv4Bytes } from "../../lib/ipv4.ts";
 import { TUNNEL_INTERFACE } from "../interface_names.ts";
 import type { Tunnel } from "./contract.ts";
@@ -31,10 +31,7 @@ export async function echo(
   const { socket, setsockopt, connect, send, recv, close } = libc;
   const must = (result: number) => {
     if (result >= 0) return result;
-    throw new RuntimeError(
-      "failed",
-      `Cannot probe "${gateway}": a raw socket fails with error ${lastErrno()}`,
-    );
+    throw cannot(`probe "${gateway}"`, "failed", `a raw socket fails with error ${lastErrno()}`);
   };
   const raw = stack.adopt(
     must(socket(AF_INET, SOCK_RAW | SOCK_NONBLOCK | SOCK_CLOEXEC, IPPROTO_ICMP)),

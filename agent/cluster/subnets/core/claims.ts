@@ -1,6 +1,6 @@
 import type { Random } from "../../../../gossip/mod.ts";
 import { overlaps, prefixOf } from "../../../../runtime/lib/cidr.ts";
-import { RuntimeError } from "../../../../runtime/lib/errors.ts";
+import { cannot } from "../../../../runtime/lib/errors.ts";
 import { networkSize } from "../../../../runtime/lib/ipv4.ts";
 import { DEFAULT_VIRTUAL_NETWORK } from "../../../../runtime/network/subnet.ts";
 import { type AddressRange, cidrAt, rangeOf } from "./address_range.ts";
@@ -138,11 +138,9 @@ export class Claims {
       offset -= end - start;
     }
     checkPool(needs);
-    throw new RuntimeError(
-      "exhausted",
-      `Cannot use subnet pool "${needs.pool}": it has no free /${needs.prefix} subnet; ` +
-        "revoke nodes that are gone, or start this agent with a larger --subnet-pool",
-    );
+    const reason = `it has no free /${needs.prefix} subnet; ` +
+      "revoke nodes that are gone, or start this agent with a larger --subnet-pool";
+    throw cannot(`use subnet pool "${needs.pool}"`, "exhausted", reason);
   }
 
   #rivalOf(claim: SubnetClaim): string | undefined {
@@ -205,10 +203,8 @@ export function checkPool(needs: SubnetNeeds): void {
     ? `it is smaller than this node's /${prefix} subnet`
     : describeOverlap(pool, needs) ?? (route && `it overlaps a member's route to ${route}`);
   if (reason === undefined) return;
-  throw new RuntimeError(
-    "invalid",
-    `Cannot use subnet pool "${pool}": ${reason}; start this agent with another --subnet-pool`,
-  );
+  const why = `${reason}; start this agent with another --subnet-pool`;
+  throw cannot(`use subnet pool "${pool}"`, "invalid", why);
 }
 
 /** Returns why workloads cannot have the addresses of `cidr` on a machine with these routes; undefined if they can. */

@@ -2,7 +2,7 @@ import { Mutex } from "async-mutex";
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { Closure, type PortAccess } from "../../../../proto/gen/hypercore/v1/port_access_pb.ts";
-import { RuntimeError } from "../../../../runtime/lib/errors.ts";
+import { cannot } from "../../../../runtime/lib/errors.ts";
 import { someOf } from "../../../../runtime/lib/wording/repeats.ts";
 import type { ClusterCore } from "../../../cluster/core/cluster_core.ts";
 import type { ListedInstance } from "../../../cluster/core/reads.ts";
@@ -216,15 +216,9 @@ export class PortAccessRecorder {
   #requireUpgraded({ closedInDocker = [], action }: DeployedPorts): void {
     const outdated = membersBelow(this.#options.core, CLOSED_PORTS_LEVEL);
     if (outdated.length === 0) return;
-    throw new RuntimeError(
-      "precondition",
-      `Cannot ${action}: port ${
-        closedInDocker.join(", ")
-      } must stay closed to public addresses, which needs ` +
-        `a newer release of Hypercore on every node; first upgrade ${
-          someOf(outdated.map(({ name }) => name))
-        }`,
-    );
+    const reason = `port ${closedInDocker.join(", ")} must stay closed to public addresses, which needs ` +
+      `a newer release of Hypercore on every node; first upgrade ${someOf(outdated.map(({ name }) => name))}`;
+    throw cannot(action, "precondition", reason);
   }
 }
 

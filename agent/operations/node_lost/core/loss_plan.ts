@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../../../runtime/volumes/generated_names.ts";
 import { isNameWithTime } from "../../../../runtime/volumes/names.ts";
 import { commonTimes } from "../../../storage/backups/catalog.ts";
@@ -190,7 +190,7 @@ export function isGone({ atMs, movedTo, mirror }: VolumePlan): boolean {
 
 /** Returns the error with which `node lost` refuses to declare a node lost. */
 export function refusal(code: RuntimeError["code"], name: string, reason: string): RuntimeError {
-  return new RuntimeError(code, `Cannot declare "${name.slice(0, 128)}" lost: ${reason}`);
+  return cannot(`declare "${name.slice(0, 128)}" lost`, code, reason);
 }
 
 /**

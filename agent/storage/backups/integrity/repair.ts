@@ -6,7 +6,7 @@
  */
 import { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
-import { RuntimeError } from "../../../../runtime/lib/errors.ts";
+import { cannot } from "../../../../runtime/lib/errors.ts";
 import { MAX_REPOSITORY_FILE_BYTES } from "../limits.ts";
 import {
   CHUNK_BYTES,
@@ -133,7 +133,7 @@ async function incomplete(
     const args = ["stats", "--no-lock", "--json", "--mode=raw-data", ...snapshots.map(snapshotArgument)];
     const { output } = await examined.restic.run(args, examined);
     if (JSON.parse(output).snapshots_count === snapshots.length) return [];
-    throw new RuntimeError("failed", "Cannot check the backups: restic has skipped a snapshot");
+    throw cannot("check the backups", "failed", "restic has skipped a snapshot");
   } catch (error) {
     if (!(error instanceof ResticError && MISSING_BLOB.test(error.stderr))) throw error;
   }
@@ -179,7 +179,7 @@ async function contentOf({ files, signal }: FileAccess, file: FileName): Promise
     chunks.push(chunk);
     size += chunk.length;
     if (size > MAX_REPOSITORY_FILE_BYTES) {
-      throw new RuntimeError("exhausted", `Cannot read "${file.type}/${file.name}": it is too large`);
+      throw cannot(`read "${file.type}/${file.name}"`, "exhausted", "it is too large");
     }
   }
   return Buffer.concat(chunks);

@@ -1,6 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import { type BackupCatalog, BackupDamageSchema } from "../../../../proto/gen/hypercore/v1/backup_pb.ts";
-import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
 import type { Log } from "../../../../runtime/lib/log.ts";
 import { nextTick } from "../../../../runtime/lib/ticks.ts";
 import type { ClusterCore } from "../../../cluster/core/cluster_core.ts";
@@ -248,7 +248,7 @@ export class Scrubber implements AsyncDisposable {
       work: async (signal) => {
         const isHeld = (volumeRecords.get(place.volume)?.holder || nodeId) === nodeId;
         if (!isHeld || !this.#livePlaces(place.volume).some((each) => each.nodeId === place.nodeId)) {
-          throw new RuntimeError("conflict", "Cannot scrub the backups: they or their volume have moved");
+          throw cannot("scrub the backups", "conflict", "they or their volume have moved");
         }
         const examined = this.#examined(place, signal);
         const catalog = await repositoryNodes.change(place.nodeId, { repository: examined.repository }, {
@@ -262,7 +262,7 @@ export class Scrubber implements AsyncDisposable {
   #examined({ volume, nodeId }: BackupPlace, signal: AbortSignal): CheckedRepository {
     const { backupRecords, repositoryNodes, restic } = this.#options;
     const key = backupRecords.key(volume);
-    if (key === undefined) throw new RuntimeError("conflict", "Cannot scrub the backups: they were deleted");
+    if (key === undefined) throw cannot("scrub the backups", "conflict", "they were deleted");
     return { ...key, files: repositoryNodes.files(nodeId, key.repository), restic, signal };
   }
 
