@@ -18,10 +18,13 @@ export function openBackups(
 ): BackupParts {
   const { volumes, registers, registers: { records: volumeRecords } } = storage;
   const { backups, inPlace, repositories, backupRecords } = storage.backups;
-  const { store, inventory, appLocks, dataImages, watcher, replicaStops } = parts;
+  const { store, appVolumes, inventory, appLocks, dataImages, watcher, replicaStops } = parts;
   const restorePoints = new RestorePoints({
-    ...parts,
     nodeId,
+    store,
+    appVolumes,
+    inventory,
+    dataImages,
     manager,
     volumeRecords,
     repositories,

@@ -35,7 +35,8 @@ export function openService(
   const { core, view, states, recordSync, network } = cluster;
   const { volumes, imageRecords, registers: { records: volumeRecords } } = options.storage;
   const { placer, locks, limits, requests } = options.scheduling.placement;
-  const { store, appVolumes, appLocks, urls, workloadCalls, appStates, garbage, dataImages } = parts;
+  const { store, appVolumes, inventory, appLocks, urls, workloadCalls, appStates, homes, garbage } = parts;
+  const { imageChoice, dataHistory, dataImages, imageUpdates, dataGuard, leftVolumes } = parts;
   const { changes, watcher, replicaStops, appBackups, hasBackups } = parts;
   const protections = new RouteProtections({ store, core, routes: cluster.routes, manager, network });
   const rollouts = { store, core, states, watcher, urls, manager, protections, hasBackups };
@@ -53,7 +54,8 @@ export function openService(
     volumeRecords,
   });
   const service = appService({
-    ...parts,
+    store,
+    changes,
     adoption: new Adoption({
       store,
       core,
@@ -65,8 +67,15 @@ export function openService(
       nowMs: Date.now,
     }),
     states: appStates,
+    homes,
+    inventory,
+    leftVolumes,
+    imageUpdates,
+    imageChoice,
     core,
     backups: appBackups,
+    dataImages,
+    replicaStops,
     restarts,
     sources,
     grants: { nodeId, store, locks: appLocks },
@@ -81,17 +90,21 @@ export function openService(
       newId,
     }),
     jobs: new ServiceJobs({
-      ...parts,
       nodeName,
+      dataGuard,
       volumeRecords,
       volumes,
       locks: appLocks,
       nodeId,
       calls: workloadCalls,
+      store,
       core,
       states,
       placer,
       limits,
+      imageChoice,
+      dataHistory,
+      leftVolumes,
       workloadSecrets,
       newId,
     }),
@@ -111,9 +124,11 @@ export function openService(
   });
   const api = appApi(service);
   const previews = previewApi({
-    ...parts,
+    changes,
     backups: appBackups,
+    replicaStops,
     restarts,
+    store,
     core,
     view,
     volumeRecords,

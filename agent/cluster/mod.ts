@@ -76,7 +76,7 @@ export interface Member {
  */
 export async function openMember(node: NodeContext, options: MemberOptions): Promise<Member> {
   const { config: { dataDir, nodeName, cluster: config }, nodeId, stack, registry, log } = node;
-  const { keys, signatures, proxy, makeSpace } = options;
+  const { keys, signatures, proxy, makeSpace, endWorkloads } = options;
   const { secrets, ring } = keys;
   const dir = `${dataDir}/${CLUSTER_DIR}`;
   // Assigned later, because the records must be loaded before `Members` can be opened.
@@ -106,14 +106,16 @@ export async function openMember(node: NodeContext, options: MemberOptions): Pro
   const instanceId = crypto.randomUUID();
   const members = known = stack.use(
     await Members.open({
-      ...options,
       node: { id: nodeId, name: nodeName, instanceId },
+      keys,
       dataDir,
       dir,
       identity,
       records,
       allowsOriginals: config.allowsOriginals,
+      endWorkloads,
       isClone: (instance): Promise<boolean> => network.instances.isClone(instance),
+      crash: options.crash,
       log,
     }),
   );
@@ -163,11 +165,13 @@ export async function openMember(node: NodeContext, options: MemberOptions): Pro
   stack.add(serveInstance(network.instances));
   stack.add(serveRecords(records));
   const subnets = await Subnets.open({
-    ...node,
+    config: node.config,
+    nodeId,
     own: options.ownSubnet,
     records: members.subnets,
     isEnforced: () => enrolled.isEnforced,
     restart: options.restart,
+    log,
   });
   return { dir, signer: signatures.signer, pins, durable, records, members, network, hop, subnets };
 }
@@ -203,7 +207,7 @@ export interface ClusterSubsystem extends Member, Cluster {
  * the start fails.
  */
 export async function openGossip(node: NodeContext, options: GossipOptions): Promise<ClusterSubsystem> {
-  const { config: { nodeName }, nodeId, stack, log } = node;
+  const { config, config: { nodeName }, nodeId, version, stack, registry, log } = node;
   const { member, addresses, manager, images, desired, stored } = options;
   const { dir, signer, pins, durable, records, members, members: { enrolled }, network, hop } = member;
   const requestRecords = new RequestRecords({
@@ -217,7 +221,11 @@ export async function openGossip(node: NodeContext, options: GossipOptions): Pro
   });
   const cluster = stack.add(
     await openCluster({
-      ...node,
+      config,
+      settings: node.settings,
+      nodeId,
+      version,
+      startedMs: node.startedMs,
       dir,
       automaticHost: addresses.automatic,
       hopPort: hop.port,
@@ -232,6 +240,8 @@ export async function openGossip(node: NodeContext, options: GossipOptions): Pro
       signer,
       verifier: pins.verifier,
       proofOf: (id) => manager.find(id)?.proof,
+      registry,
+      log,
     }),
   );
   const { core, states } = cluster;

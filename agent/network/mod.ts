@@ -125,18 +125,19 @@ export interface NetworkSubsystem {
 
 /** Connects this node's workloads with those of the other nodes. */
 export function openNetwork(node: NodeContext, options: NetworkOptions): NetworkSubsystem {
-  const { config, settings, nodeId, stack, log } = node;
-  const { proxy, networks, scheduleClock } = options;
+  const { config, settings, nodeId, stack, registry, log } = node;
+  const { identity, proxy, networks, domainNetwork, scheduleClock } = options;
   const { cluster, manager, ports, discovery } = options;
   const { core, membership, network, records, hop, subnets, locks, members: { enrolled } } = cluster;
   const tunnel = options.tunnel && hop.port
     ? stack.add(
       new NodeTunnel({
-        ...options,
         config: config.cluster,
+        identity,
         host: () => membership.self.address.host,
         port: hop.port,
         tunnel: options.tunnel,
+        networks,
         subnets,
         records,
         enrolled,
@@ -152,14 +153,21 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
     : undefined;
   const certificates = stack.add(
     new Certificates({
-      ...options,
-      ...node,
+      config,
+      settings,
+      nodeId,
+      cluster,
+      apps: options.apps,
       network,
       records,
+      proxy,
       syncRoutes: () => manager.syncRoutes(),
       locks,
+      domainNetwork,
       addressesOf: (id) => addressesOfMember(records, id),
       nowMs: scheduleClock,
+      registry,
+      log,
     }),
   );
   const setSiteSettings = () => {
@@ -213,7 +221,8 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
   stack.defer(() => resets.waitForUnlock());
   const entry = stack.add(
     new Ingress({
-      ...node,
+      config,
+      nodeId,
       cluster,
       proxy,
       // A disk fault counts as unhealthy, because the node then cannot store new revisions, and its routes
@@ -242,6 +251,7 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
         }
         return addressesChanged();
       },
+      log,
     }),
   );
   return {

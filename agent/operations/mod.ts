@@ -85,8 +85,8 @@ export function openOperations(
   node: NodeContext,
   options: OperationsOptions,
 ): { offsite: Offsite; tenantBackups: TenantBackups } {
-  const { config, nodeId, stack, log } = node;
-  const { engine, images, proxy, stop, cluster, manager, later } = options;
+  const { config, nodeId, version, stack, log } = node;
+  const { engine, images, proxy, runtimeCheck, scheduleClock, stop, cluster, manager, later } = options;
   const { network, records, requestRecords, subnets, members, members: { enrolled } } = cluster;
   const { tunnel } = options.network;
   const { volumes, registers, restic, backups, imageRecords } = options.storage;
@@ -105,16 +105,22 @@ export function openOperations(
     }),
   );
   const { offsite, deleteApplication, tenantBackups } = stack.add(openOffsite({
-    ...options,
-    ...node,
+    config,
+    nodeId,
+    cluster,
     network,
     records,
+    manager,
     volumes,
     volumeRecords: registers.records,
+    images,
     imageRecords,
     schedules: desired.schedules,
+    apps,
     placer,
     resticProcesses: restic.processes,
+    scheduleClock,
+    log,
   }));
   const { backupRecords, restorer } = backups;
   stack.add(
@@ -131,35 +137,58 @@ export function openOperations(
   const trial = stack.use(new ContainerTrial(engine, log));
   const minimums = new DefaultMinimums({ ...cluster, nodeId, registers, volumes, log });
   const { revocation } = stack.add(openAdmin({
-    ...options,
-    ...node,
     minimums,
+    config,
+    settings: node.settings,
+    addresses: options.addresses,
+    nodeId,
+    version,
+    cluster,
     network,
     members,
     records,
     requestRecords,
     recordKinds: () => stack.features.map(({ recordKinds = {} }) => recordKinds),
+    engine,
+    runtimeCheck,
     trial,
+    manager,
     placement,
     moves,
     prepareJoin: () => subnets.prepareJoin(),
     tunnel,
     apiPin: later.apiPin,
+    stop,
+    log,
   }));
-  const { discovery: nameServer } = options.network;
+  const { networks, attachments, network: { discovery: nameServer }, ports } = options;
   const { membership } = cluster;
   const { survey, prober } = stack.add(
-    openConnectivity({ ...options, ...node, network, membership, subnets, nameServer }),
+    openConnectivity({
+      config,
+      nodeId,
+      network,
+      membership,
+      subnets,
+      networks,
+      attachments,
+      nameServer,
+      ports,
+      log,
+    }),
   );
   const { copyFiles } = options.storage;
   const check = stack.add(openCheck({
-    ...options,
-    ...node,
+    ports,
     trial,
     settings,
     survey,
     prober,
+    domainNetwork: options.domainNetwork,
+    config,
     copyFiles,
+    nodeId,
+    cluster,
     network,
     enrolled,
     records,
@@ -171,6 +200,9 @@ export function openOperations(
     inventory: apps.inventory,
     certificates: options.network.certificates,
     schedules: desired.schedules,
+    engine,
+    images,
+    manager,
     registers,
     restic,
     backups,
@@ -179,6 +211,7 @@ export function openOperations(
     revocation,
     subnets,
     tunnel,
+    log,
   }));
   const { snapshots, list } = check;
   stack.add(openNodeLost({
@@ -253,7 +286,17 @@ export function openOperations(
       log,
     }),
   );
-  stack.add(openAlerts({ ...node, cluster, records, list }));
+  stack.add(
+    openAlerts({
+      config,
+      settings: node.settings,
+      nodeId,
+      cluster,
+      records,
+      list,
+      log,
+    }),
+  );
   stack.add(
     openHistory(node, {
       cluster,

@@ -203,8 +203,8 @@ export interface StorageSubsystem extends LocalStorage, StorageRecords {
 
 /** Shares images, backups and mirrors with the other nodes, and serves the volumes. */
 export function openStorage(node: NodeContext, options: StorageOptions): StorageSubsystem {
-  const { config, config: { nodeName }, nodeId, stack, log } = node;
-  const { images, manager, cluster, disk, stored, desired, later } = options;
+  const { config, config: { nodeName }, nodeId, stack, registry, log } = node;
+  const { engine, images, manager, audit, cluster, disk, stored, desired, later } = options;
   const { core, view, network, records, locks, registryLogins, members: { enrolled } } = cluster;
   const { registers, registers: { records: volumeRecords }, backupRecords, imageRecords } = stored;
   const { apps, schedules } = desired;
@@ -220,23 +220,27 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
   volumes.readDirectories = stack.add(
     new ReadDirectories({ nodeId, nodeName, records, core, manager, apps, log }),
   );
-  const sharedImages = stack.add(
-    shareImages({
-      ...options,
-      ...node,
-      imageRecords,
-      registryLogins,
-      records,
-      network,
-      schedules,
-      apps,
-      volumeRecords,
-      signatureRules: (image) => options.localTrust.policies.gate.signatureRules(image),
-      required: () => desired.requiredImages(core),
-    }),
-  );
+  const sharedImages = stack.add(shareImages({
+    config,
+    nodeId,
+    images,
+    imageRecords,
+    registryLogins,
+    records,
+    cluster,
+    network,
+    engine,
+    manager,
+    schedules,
+    apps,
+    volumeRecords,
+    signatureRules: (image) => options.localTrust.policies.gate.signatureRules(image),
+    required: () => desired.requiredImages(core),
+    audit,
+    log,
+  }));
   const backups = stack.add(openBackups({
-    ...node,
+    nodeId,
     nodeName,
     storage: disk,
     backupRecords,
@@ -249,20 +253,27 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     scopesOf: later.scopesOf,
     contextsOf: later.contextsOf,
     offsite: later.offsite,
+    registry,
+    log,
   }));
   const mirrors = stack.add(openMirrors({
-    ...options,
-    ...node,
+    config,
+    nodeId,
+    cluster,
     network,
     enrolled,
     records,
     registers,
     files: disk.copyFiles,
     writeLosses: disk.writeLosses,
+    ballast: options.ballast,
+    manager,
     volumes,
     apps,
     move: later.move,
     eligibility: later.eligibility,
+    registry,
+    log,
   }));
   const managedDirectories = volumes.copies.managedDirectories = stack.add(
     new ManagedDirectories({

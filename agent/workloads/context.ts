@@ -218,7 +218,10 @@ export class WorkloadContext {
       memory: this.memory,
     });
     this.routes = new RouteSync({
-      ...options,
+      proxy: options.proxy,
+      ports: options.ports,
+      setTimer: options.setTimer,
+      log: options.log,
       routes: () => {
         const workloads = Array.from(this.workloads.values(), (workload) => workload.routable);
         const own = {
@@ -230,7 +233,11 @@ export class WorkloadContext {
       },
     });
     this.health = new HealthChecks({
-      ...options,
+      engine: options.engine,
+      nowMs: options.nowMs,
+      steadyMs: options.steadyMs,
+      setTimer: options.setTimer,
+      random: options.random,
       hasRuntimeFailed: () => this.knownConditions.includes("runtime"),
       onResult: (workload, { status, reason }) => this.#checked(workload, { status, reason }),
       onProven: (workload) => {

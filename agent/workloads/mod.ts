@@ -83,18 +83,26 @@ export async function openWorkloads(
   options: WorkloadsOptions,
 ): Promise<WorkloadsSubsystem> {
   const { config, settings, stack, registry, log } = node;
-  const { engine, disk: { volumes, restic: backupProgram } } = options;
+  const { engine, proxy, ports, runtimeCheck, ballast, disk: { volumes, restic: backupProgram } } = options;
   const { later, later: { areNetworksReady, routes, onChange, grantsOf } } = options;
   const policies = options.localTrust.policies.gate;
   const secrets = new WorkloadSecrets();
   const allowlist = new Allowlist(config);
   await allowlist.recordFlags();
   const manager = new WorkloadManager({
-    ...options,
+    engine,
+    proxy,
+    sleepGates: options.sleepGates,
+    ports,
     policies,
     volumes,
     secrets,
+    labelCipher: options.labelCipher,
+    beforeStoring: options.beforeStoring,
     backupProgram,
+    runtimeCheck,
+    ballast,
+    later,
     areNetworksReady,
     routes,
     onChange,

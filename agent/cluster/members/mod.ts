@@ -138,7 +138,7 @@ export class Members implements AsyncDisposable {
     options: MembersOptions,
     { addresses, enrollers }: { addresses: KnownAddresses; enrollers: Enrollers },
   ) {
-    const { node, records, keys: { secrets, ring }, log } = options;
+    const { node, identity, records, keys: { secrets, ring }, log } = options;
     this.#options = options;
     this.#addresses = addresses;
     this.#enrollers = enrollers;
@@ -162,13 +162,14 @@ export class Members implements AsyncDisposable {
     });
     this.subnets = new SubnetRecords(records);
     this.server = new EnrolServer({
-      ...options,
       subnets: this.subnets,
       nodeId: node.id,
+      identity,
       enrolled: this.enrolled,
       prober: this.#prober,
       keys: () => this.enrolled.isEnforced ? this.keyring?.current : undefined,
       enrollers,
+      records,
       // Limit the wait for the clone check, which calls the node at its old address. If the node has merely
       // changed its address, no answer ever comes, and the node must get a response before its own request
       // times out.
@@ -182,6 +183,7 @@ export class Members implements AsyncDisposable {
           log.error("cannot install the cluster's new keys", { from: nodeId, reason: reasonOf(error) })
         );
       },
+      log,
     });
   }
 

@@ -88,7 +88,17 @@ export class PeerNetwork implements AsyncDisposable {
     const { bind, nodeId, certificate, identity, admission, log, observe } = options;
     const keys = new PeerKeys(options.clusterKeys, () => admission?.isEnforced === true);
     const port = await PeerPort.open({ bind, nodeId, certificate, keys, identity, admission, log, observe });
-    return new PeerNetwork(certificate.fingerprint, { ...options, port, keys });
+    return new PeerNetwork(certificate.fingerprint, {
+      certificate,
+      nodeId,
+      instanceId: options.instanceId,
+      port,
+      keys,
+      identity,
+      admission,
+      log,
+      observe,
+    });
   }
 
   /** Transport for gossip, which uses the same port: UDP packets and TCP streams. */

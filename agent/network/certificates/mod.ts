@@ -147,7 +147,7 @@ export class Certificates implements Feature {
    * have changed. Orders in progress are aborted, but stay stored for the next attempt.
    */
   #followAuthority(): void {
-    const { config, settings, cluster, network, nowMs, log } = this.#options;
+    const { config, settings, nodeId, cluster, network, locks, domainNetwork, nowMs, log } = this.#options;
     const { acme, hasCommonAuthority } = settings.current;
     const { core, events, recordSync } = cluster;
     if (isDeepStrictEqual(this.#authority, { acme, hasCommonAuthority })) return;
@@ -166,7 +166,7 @@ export class Certificates implements Feature {
       : opened.use(Deno.createHttpClient({ caCerts: [acme.caCerts] }));
     this.#orders = opened.use(
       new CertificateOrders({
-        ...this.#options,
+        nodeId,
         nodeName: config.nodeName,
         acme,
         hasCommonAuthority,
@@ -179,11 +179,16 @@ export class Certificates implements Feature {
         }),
         certificateRecords: this.#records,
         core,
+        locks,
         recordSync,
         replicate: (record, { needsMajority }) =>
           replicate(record, { parts: { core, network, signal, log }, needsMajority }),
+        domainNetwork,
+        addressesOf: this.#options.addressesOf,
         events,
+        nowMs,
         signal,
+        log,
       }),
     );
   }

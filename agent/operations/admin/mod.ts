@@ -69,24 +69,51 @@ export interface AdminOptions {
 
 /** Opens the services for administrators. */
 export function openAdmin(options: AdminOptions): Feature & { revocation: Revocation } {
-  const { config: { nodeName } } = options;
+  const {
+    config: { nodeName },
+    network,
+    records,
+    requestRecords,
+    recordKinds,
+    moves,
+    prepareJoin,
+    stop,
+    log,
+  } = options;
   const { membership, core, events } = options.cluster;
   const { enrolled, keyring } = options.members;
   const { locks } = options.placement;
-  const revocation = new Revocation({ ...options, nodeName, enrolled, keyring, membership, core, locks });
+  const revocation = new Revocation({
+    nodeName,
+    enrolled,
+    keyring,
+    records,
+    requestRecords,
+    recordKinds,
+    membership,
+    core,
+    network,
+    locks,
+    log,
+  });
   return {
     revocation,
     clientApis: [
       adminApi(
         adminService({
-          ...options,
           membership,
           core,
+          moves,
           events,
           enrolled,
           revocation,
+          minimums: options.minimums,
+          tunnel: options.tunnel,
           entryCommand: options.config.entry?.command,
+          addresses: options.addresses,
+          prepareJoin,
           leaveBlocker: () => managedDirectoriesBlocker(options.config.dataDir),
+          stop,
         }),
       ),
       clientApi(NodeService, {

@@ -82,7 +82,11 @@ export class Revocation {
 
   constructor(options: RevocationOptions) {
     this.#options = options;
-    this.unconfirmed = new UnconfirmedRecords(options);
+    this.unconfirmed = new UnconfirmedRecords({
+      records: options.records,
+      enrolled: options.enrolled,
+      recordKinds: options.recordKinds,
+    });
   }
 
   /**

@@ -96,9 +96,17 @@ export class Recorder implements Disposable {
    * node has had time to join the cluster.
    */
   start(lastRun: LastRun | undefined): void {
-    const { core, apps, store, nodeName } = this.#options;
+    const { core, apps, store, nodeName, startedMs, respawns, wasProxyAdopted, isInformed } = this.#options;
     const early = this.#early ?? [];
-    const observer = this.#observer = new Observer({ ...this.#options, lastRun });
+    const observer = this.#observer = new Observer({
+      core,
+      apps,
+      startedMs,
+      respawns,
+      wasProxyAdopted,
+      isInformed,
+      lastRun,
+    });
     const nowMs = this.#options.nowMs();
     this.#early = undefined;
     early.forEach((event) => this.event(event));

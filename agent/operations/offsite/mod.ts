@@ -77,8 +77,9 @@ export function openOffsite(
   deleteApplication: DeleteApplication;
   tenantBackups: TenantBackups;
 } {
-  const { nodeId, network, records, volumes, volumeRecords, images, imageRecords, schedules } = options;
-  const { placer, resticProcesses, scheduleClock } = options;
+  const { nodeId, network, records, manager, volumes, volumeRecords, images, imageRecords, schedules } =
+    options;
+  const { placer, resticProcesses, scheduleClock, log } = options;
   const { nodeName, dataDir, diskReserve } = options.config;
   const { core, events, recordSync, signal } = options.cluster;
   const { store: apps, inventory, urls } = options.apps;
@@ -87,30 +88,43 @@ export function openOffsite(
   const client = (to: string) => network.client(OffsiteNodeService, to);
   const offsiteRecords = new OffsiteRecords(records);
   const offsite = new Offsite({
-    ...options,
     dataDir,
     dir,
+    resticProcesses,
     offsiteRecords,
+    volumes,
+    volumeRecords,
     owners: new NameOwners(records),
+    scheduleClock,
     signal,
   });
   const uploader = new Uploader({
-    ...options,
     dir,
+    resticProcesses,
     diskReserve,
+    manager,
+    volumes,
+    volumeRecords,
     apps,
     contextsOf: (names) => options.apps.restorePoints.contextsOf(names),
     offsiteRecords,
     nowMs,
+    log,
   });
   const coordinator = new Coordinator({
-    ...options,
+    nodeId,
     nodeName,
     dir,
+    resticProcesses,
     core,
+    records,
     offsiteRecords,
+    volumeRecords,
     apps,
     inventory,
+    schedules,
+    imageRecords,
+    images,
     recordSync,
     events,
     connect: (to, { orders, signal }) =>
@@ -119,7 +133,9 @@ export function openOffsite(
       to === nodeId
         ? uploader.upload(request, signal)
         : client(to).upload(request, { signal, timeoutMs: NO_TIMEOUT }),
+    scheduleClock,
     nowMs,
+    log,
   });
   const recovery = new Recovery({
     nodeId,

@@ -49,16 +49,60 @@ export interface SchedulesOptions extends
 
 /** Starts the scheduler, which spawns workloads when their schedules are due, and opens the service that creates schedules. */
 export function openSchedules(options: SchedulesOptions): Feature & { scheduler: Scheduler } {
-  const { config, runVotes, scheduleClock } = options;
+  const {
+    config,
+    nodeId,
+    schedules,
+    runVotes,
+    network,
+    spawn,
+    stop,
+    lockName,
+    pinIfPrivileged,
+    checkSharing,
+    workloadSecrets,
+    scheduleClock,
+    log,
+  } = options;
   const { core, events, recordSync, signal, afterLeave } = options.cluster;
-  const electors = new Electors({ ...options, config: config.cluster, core });
+  const electors = new Electors({
+    nodeId,
+    config: config.cluster,
+    core,
+    network,
+    runVotes,
+    scheduleClock,
+    log,
+  });
   const scheduler = afterLeave.use(
-    new Scheduler({ ...options, nodeName: config.nodeName, electors, recordSync, core, events, signal }),
+    new Scheduler({
+      nodeId,
+      nodeName: config.nodeName,
+      schedules,
+      electors,
+      recordSync,
+      core,
+      spawn,
+      stop,
+      events,
+      scheduleClock,
+      signal,
+      log,
+    }),
   );
   return {
     scheduler,
     clientApis: [clientApi(ScheduleService, {
-      methods: scheduleService({ ...options, core, newId }),
+      methods: scheduleService({
+        schedules,
+        core,
+        lockName,
+        pinIfPrivileged,
+        checkSharing,
+        scheduleClock,
+        workloadSecrets,
+        newId,
+      }),
       access: {
         // Tokens with a limited scope may not create schedules, because the scope is not checked when a
         // scheduled run starts.

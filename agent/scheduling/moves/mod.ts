@@ -55,12 +55,37 @@ export interface Transfers extends Feature {
 
 /** Opens the services with which this node sends and receives the volumes of moving workloads. */
 export function openTransfers(options: TransfersOptions): Transfers {
-  const receiver = new VolumeReceiver(options);
+  const {
+    core,
+    states,
+    network,
+    identity,
+    manager,
+    images,
+    volumes,
+    restic,
+    custody,
+    takeovers,
+    apps,
+    signedCalls,
+  } = options;
+  const receiver = new VolumeReceiver({
+    network,
+    identity,
+    manager,
+    images,
+    volumes,
+    restic,
+    custody,
+    takeovers,
+    apps,
+    volumeRecords: options.volumeRecords,
+  });
   return {
     receiver,
-    calls: new TransferCalls(options),
+    calls: new TransferCalls({ core, network, identity }),
     peerApis: [peerApi(TransferService, {
-      methods: transferService({ ...options, receiver }),
+      methods: transferService({ core, states, manager, receiver, volumes, apps, network, signedCalls }),
       recorded: {
         read: { fields: ["id", "volume"], isSession: true },
         hold: { fields: ["id"] },
@@ -101,24 +126,49 @@ export interface Moves extends Feature {
 
 /** Opens the components for moves, drains, and moving workloads away at a shutdown. */
 export function openMoves(options: MovesOptions): Moves {
-  const { identity, cluster, network, manager, placement, apps, volumeRecords, otherMembers, log } = options;
+  const {
+    identity,
+    cluster,
+    network,
+    manager,
+    placement,
+    apps,
+    volumeRecords,
+    otherMembers,
+    takeovers,
+    log,
+  } = options;
   const { nodeId } = identity;
   const { membership, core, view, states } = cluster;
   const { local, placer, locks, evictions } = placement;
   const operations = new ClusterMoves({
-    ...options,
     currentRequest: placement.currentRequest,
     nodeId,
+    manager,
     core,
     view,
     placer,
+    network,
     locks,
+    apps,
     local,
     states,
     evictions,
+    takeovers,
+    identity,
   });
   const mover = new Mover(operations, new SetMoves({ core, locks, otherMembers }));
-  const stranded = new StrandedWorkloads({ ...options, nodeId, core, states, placer, local });
+  const stranded = new StrandedWorkloads({
+    nodeId,
+    core,
+    states,
+    manager,
+    takeovers,
+    placer,
+    local,
+    apps,
+    log,
+  });
   const unusedMirrors = new UnusedMirrors({ ...options, nodeId, core, recordSync: cluster.recordSync });
   const nodeDrain = new NodeDrain({
     nodeId,

@@ -102,23 +102,33 @@ export interface Placement extends Feature {
  * Opens the placement of workloads, and the service through which other nodes place workloads on this node.
  */
 export function openPlacement(options: PlacementOptions): Placement {
-  const { config, identity, network, records, volumeRecords } = options;
-  const { schedules, apps, manager, beacon, log } = options;
+  const { config, identity, durable, network, keyring, signedCalls, records, imageRecords, volumeRecords } =
+    options;
+  const { schedules, apps, manager, images, workloadSecrets, beacon, receiver, takeovers, log } = options;
   const { membership, core, driver, view, states, events, recordSync, labels } = options.cluster;
   const { gate, context: policyContext } = options.policies;
   const { nodeId } = identity;
   const { nodeName } = config;
   const { locks, settings } = options;
   const local = new LocalNode({
-    ...options,
     nodeId,
     nodeName,
+    manager,
+    images,
     config: config.cluster,
     core,
     driver,
     labels,
+    durable,
     events,
     policyContext,
+    beacon,
+    receiver,
+    takeovers,
+    apps,
+    entry: options.entry,
+    portAccess: options.portAccess,
+    stateTags: options.stateTags,
     settingDigests: settings.ownDigests,
   });
   settings.listen(() => local.republish());
@@ -140,18 +150,27 @@ export function openPlacement(options: PlacementOptions): Placement {
   const { discovery, enrolled, cluster: { signal } } = options;
   const limits = new ScopeLimits({ records, recordSync, core, states, locks, apps, signal, nowMs: Date.now });
   const placer = new Placer({
-    ...options,
+    manager,
     nodeId,
+    identity,
     local,
     core,
     membership,
+    network,
     states,
     uniqueness,
     limits,
     policies,
+    imageRecords,
+    images,
+    records,
+    workloadSecrets,
     spreading: new Spreading({ core, apps }),
     volumes: new VolumeNodes({ volumeRecords, view, apps }),
+    apps,
     folders,
+    beacon,
+    checkMounts: options.checkMounts,
     random: systemRandom(),
     newId,
   });
@@ -178,13 +197,18 @@ export function openPlacement(options: PlacementOptions): Placement {
     currentRequest,
     peerApis: [peerApi(PeerService, {
       methods: peerService({
-        ...options,
         currentRequest,
         core,
         driver: options.cluster.driver,
         evictions,
         local,
+        manager,
+        images,
+        locks,
+        records,
         recordSync,
+        keyring,
+        signedCalls,
       }),
       recorded: {
         place: { fields: ["id"] },

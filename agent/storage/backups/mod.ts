@@ -103,7 +103,18 @@ export interface NodeBackups extends Feature {
 
 /** Creates this node's components for backing up and restoring volumes. */
 export function openBackups(options: NodeBackupsOptions): NodeBackups {
-  const { nodeId, nodeName, backupRecords, network, manager, volumes, registers, log } = options;
+  const {
+    nodeId,
+    nodeName,
+    backupRecords,
+    network,
+    enrolled,
+    manager,
+    volumes,
+    registers,
+    scopesOf,
+    log,
+  } = options;
   const { restic, repositoryStore } = options.storage;
   const { core, view } = options.cluster;
   const volumeRecords = registers.records;
@@ -114,7 +125,16 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
   };
   const repositoryNodes = new RepositoryNodes({ nodeId, repositoryStore, network, beginCopy });
   const custody = new BackupCustody({ nodeId, core, backupRecords, volumeRecords, repositoryNodes, log });
-  const repositories = new VolumeRepositories({ ...options, core, repositoryNodes, restic, nowMs });
+  const repositories = new VolumeRepositories({
+    nodeId,
+    core,
+    enrolled,
+    repositoryNodes,
+    backupRecords,
+    restic,
+    nowMs,
+    log,
+  });
   const restorer = new Restorer({ repositories, backupRecords, registers, volumes, repositoryNodes, restic });
   const work = ({ order }: JointOrder, participant: Participant) => {
     if (order.case === "backup") return backups.takePart(order.value, participant);
@@ -126,24 +146,34 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
       ? takePart(orders, { work, signal })
       : network.client(JointService, to).takePart(orders, { signal });
   const backups: Backups = new Backups({
-    ...options,
     core,
+    enrolled,
+    nodeId,
+    manager,
     repositories,
+    backupRecords,
     restic,
+    volumes,
     volumeRecords,
+    registers,
     repositoryNodes,
+    scopesOf,
+    contextsOf: options.contextsOf,
     connect,
     onStored: (volume, signal) => scrubber.afterBackup(volume, signal),
     nowMs,
+    log,
   });
   const scrubber: Scrubber = new Scrubber({
-    ...options,
+    nodeId,
     core,
+    backupRecords,
     volumeRecords,
     repositoryNodes,
     restic,
     backups,
     nowMs,
+    log,
   });
   const inPlace: InPlaceRestores = new InPlaceRestores({
     nodeId,

@@ -62,7 +62,8 @@ export interface ShareImagesOptions
  * them. It also keeps its share of the spare copies of images.
  */
 export function shareImages(options: ShareImagesOptions): Feature & { garbage: ImageGarbage } {
-  const { nodeId, images, imageRecords, registryLogins, network, engine, manager, required, log } = options;
+  const { nodeId, images, imageRecords, registryLogins, network, engine, manager, schedules, required, log } =
+    options;
   const { nodeName, imageDiskLimit, diskReserve } = options.config;
   const { core, view, events, signal, afterLeave } = options.cluster;
   const garbage = new ImageGarbage({
@@ -87,7 +88,20 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
     peerApis.push(peerApi(BlobService, { methods: blobService({ blobs: images.blobs, fetchers, network }) }));
     const members = new MemberImages({ nodeId, core, imageRecords, network, fetchers, log });
     images.joinMembers?.(members);
-    const spares = new SpareImages({ ...options, core, members, steadyMs: () => performance.now(), signal });
+    const spares = new SpareImages({
+      nodeId,
+      core,
+      schedules,
+      images,
+      members,
+      imageRecords,
+      apps: options.apps,
+      volumeRecords: options.volumeRecords,
+      signatureRules: options.signatureRules,
+      steadyMs: () => performance.now(),
+      signal,
+      log,
+    });
     afterLeave.use(everyTick(SPARE_INTERVAL_MS, () => void spares.fetch()));
   }
   const shared = new SharedImages({
@@ -96,7 +110,15 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
     node: { id: nodeId, name: nodeName },
     usersOf: (digest) => view.usersOf(digest),
   });
-  const scoped = new ScopedImages({ ...options, shared, core, diskReserve, reclaim: garbage.reclaim });
+  const scoped = new ScopedImages({
+    shared,
+    images,
+    imageRecords,
+    core,
+    engine,
+    diskReserve,
+    reclaim: garbage.reclaim,
+  });
   return {
     garbage,
     peerApis,

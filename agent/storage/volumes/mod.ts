@@ -84,14 +84,22 @@ export interface VolumeRegistersOptions extends Pick<RegistersOptions, "isAlive"
 export async function openRegisters(
   options: VolumeRegistersOptions,
 ): Promise<Feature & { registers: Registers }> {
-  const { nodeId, dir, records, makeSpace, log } = options;
+  const { nodeId, dir, records, network, isAlive, hasBackups, makeSpace, log } = options;
   const votes = await VoteStore.open({
     disk: new RecordFile(`${dir}/${VOTES_FILE}`, makeSpace),
     nowMs: Date.now,
     log,
   });
   const volumeRecords = new VolumeRecords({ nodeId, records, votes });
-  const registers = new Registers({ ...options, votes, records: volumeRecords });
+  const registers = new Registers({
+    nodeId,
+    votes,
+    records: volumeRecords,
+    network,
+    isAlive,
+    hasBackups,
+    log,
+  });
   return {
     registers,
     peerApis: [peerApi(RegisterService, { methods: registers.service() })],
@@ -103,7 +111,8 @@ export async function openRegisters(
 export function serveVolumes(
   options: LocalVolumesOptions & ClusterVolumesOptions & DirectoryCopiesOptions,
 ): Feature {
-  const local = localVolumes(options);
+  const { nodeId, nodeName, manager, volumes, volumeRecords, core } = options;
+  const local = localVolumes({ nodeId, nodeName, core, manager, volumes, volumeRecords });
   const all = clusterVolumes(local, options);
   const transfer: AccessRule = { role: "operate", recorded: { fields: ["name", "node"], isSession: true } };
   return {

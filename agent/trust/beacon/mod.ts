@@ -59,11 +59,20 @@ export interface Beacon extends Feature {
 
 /** Opens this node's beacon, the signed measurements that the node publishes about itself. */
 export async function openBeacon(options: BeaconOptions): Promise<Beacon> {
-  const { config, version, identity, onChange, registry } = options;
+  const { config, version, identity, engine, onChange, registry, log } = options;
   const { nodeName } = config;
   const metrics = new BeaconMetrics(registry);
   const observe = (observation: BeaconObservation) => metrics.observe(observation);
-  const beacon = await NodeBeacon.open({ ...options, nodeName, observe, config: config.beacon });
+  const beacon = await NodeBeacon.open({
+    identity,
+    nodeName,
+    version,
+    observe,
+    engine,
+    config: config.beacon,
+    onChange,
+    log,
+  });
   const stopListening = options.onReload(() => beacon.detectAgain());
   return {
     beacon,

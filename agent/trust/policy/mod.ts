@@ -43,7 +43,7 @@ export interface Policies extends Feature {
  * Loads the cluster's policy, and reloads it when the file changes. Throws `invalid` if the file is invalid.
  */
 export async function openPolicies(options: PoliciesOptions): Promise<Policies> {
-  const { config, candidates, onReload, registry, log } = options;
+  const { config, nodeId, candidates, onReload, registry, log } = options;
   const metrics = new PolicyMetrics(registry);
   const observe = (observation: PolicyObservation) => metrics.observe(observation);
   await using stack = new AsyncDisposableStack();
@@ -59,7 +59,14 @@ export async function openPolicies(options: PoliciesOptions): Promise<Policies> 
   );
   await store.start();
   stack.defer(onReload(() => void store.reload()));
-  const gate = new PolicyGate({ ...options, store, elapsedMs: () => performance.now(), observe });
+  const gate = new PolicyGate({
+    store,
+    nodeId,
+    candidates,
+    log,
+    elapsedMs: () => performance.now(),
+    observe,
+  });
   // Ignore any node that the request names, because the policy is evaluated for all nodes.
   const parse = (request: VmSpawnRequest) => parseSpawn({ ...request, node: "" }, parseContext(config));
   const owned = stack.move();
