@@ -4,6 +4,7 @@ import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/clust
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ScheduleService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { clientOf, startNodes, type TestNode } from "./nodes.ts";
 import { until } from "../support/until.ts";
 
@@ -51,6 +52,33 @@ Deno.test("a moved workload keeps its image version, which clients give only in 
   await assert.rejects(deploy(request), refusal);
   await deploy({ ...request, imageRef: `web@${OLD}` });
   await deploy({ ...request, imageRef: "hypercore.internal/shop/web" });
+});
+
+Deno.test("a revision keeps its image version although a late write has replaced its rollout's record", async () => {
+  await using cluster = await startNodes(["n1"]);
+  const [n1] = cluster.nodes;
+  const { engine, running: { records } } = n1;
+  engine.digests.set("web:1", OLD).set("web:2", NEW);
+  let exitCode = 0;
+  engine.onExec = withoutShell(() => ({ output: "", exitCode }));
+  const apps = clientOf(n1, AppService);
+  const deploy = (imageRef: string) => {
+    const template = { imageRef, memory: 64, health: { test: ["CMD", "true"], retries: 100 } };
+    return Array.fromAsync(
+      apps.deploy({ application: { name: "shop", services: [{ name: "web", template }] } }),
+    );
+  };
+  await deploy("web:1");
+  const finished = records.get("app-rollout/shop")!.value;
+  exitCode = 1;
+  const update = deploy("web:2");
+  await until("the new replica exists", () => listed(n1).some(({ imageDigest }) => imageDigest === NEW));
+  // The node that controls the application between rollouts can write this before it hears of the update.
+  await records.put("app-rollout/shop", finished);
+  exitCode = 0;
+  await update;
+  const { images } = await apps.listServiceImages({ application: "shop" });
+  assert.deepEqual(images.map(({ digest }) => digest), [NEW]);
 });
 
 Deno.test("a spawn falls back to a node that has the image, also if its offer is late", async () => {

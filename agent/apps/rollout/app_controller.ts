@@ -202,7 +202,9 @@ export class AppController implements Disposable {
     const logs = logsOf === undefined ? rollout.logs : await this.#logs(logsOf);
     // Record the digests of the revision's images before marking the rollout as done. A rollback may follow
     // immediately, and it compares revisions by their image digests.
-    if (rollout.phase === "done" && before?.phase !== "done") await this.#pinImages(application, rollout);
+    // The stored rollout can be the finished one of the previous revision, if another node has rewritten it late.
+    const wasDone = before?.phase === "done" && before.revision === rollout.revision;
+    if (rollout.phase === "done" && !wasDone) await this.#pinImages(application, rollout);
     // Stop storing the rollout's progress if the application is being removed before it was ever exposed to
     // clients. A completed rollout would open its ports, and the removal relies on no client having reached
     // it.
