@@ -68,7 +68,7 @@ bundle() {
       bundle_code agent/proxy/process/main.ts >"$dir/proxy.js" &&
       bundle_code agent/proxy/workers/worker.ts >"$dir/proxy_worker.js" &&
       bundle_script cli/mod.ts >"$dir/agent.script" &&
-      bundle_script cli/mod.ts --external ../../../agent/agent.ts >"$dir/commands.script" &&
+      is_command=yes bundle_script cli/mod.ts --external ../../../agent/agent.ts >"$dir/commands.script" &&
       bundle_small_programs &&
       deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.js" agent/api/dashboard/mod.tsx &&
       deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.emulator.js" agent/api/dashboard/emulator.ts
@@ -90,7 +90,7 @@ bundle_small_programs() {
   for name in everyday simple; do
     {
       printf 'export const decoder = %s\nexport const settingNames = %s\nexport default ' "$decoder" "$settings" &&
-        bundle_script "cli/$name.ts" --external @exodus/bytes/encoding-lite.js
+        is_command=yes bundle_script "cli/$name.ts" --external @exodus/bytes/encoding-lite.js
     } >"$dir/$name.js" || return
   done
 }
@@ -102,8 +102,10 @@ bundle_script() {
 
 # Prints a bundle without comments, and without the paths of its modules, which depend on the places of the checkout and of Deno's cache.
 # Its syntax is not minified: the esbuild 0.25.5 in Deno 2.9.6 then removes the disposal of some `using` variables. 0.28.1 does not.
+# With `is_command`, the bundle has its protobuf descriptors decoded, so that it starts sooner.
 bundle_code() {
   deno bundle --frozen --quiet --platform "${platform_of_bundle:-deno}" -o "$work/code.js" "$@" >&2 &&
+    { [ -z "${is_command:-}" ] || deno run --frozen --quiet --allow-all tools/decoded_descriptors.ts "$work/code.js"; } &&
     sed -E '/^var .* = __(esm|commonJS)\(\{$/ { n; s/"[^"]*"/load/ }' "$work/code.js" |
     "$esbuild" --minify-whitespace --legal-comments=none --log-level=error && rm "$work/code.js"
 }
