@@ -395,8 +395,18 @@ Deno.test("code waits with sleep and AbortScope, which follow a fake clock", () 
 Deno.test('code takes the parts of an error from its fields, and does not search for "Cannot"', () => {
   const search = /\/\^(\(|\.\*)?Cannot |\.(startsWith|includes|indexOf|replace|split)\(["'`]Cannot /;
   const found = code.filter(({ text }) => search.test(withoutComments(text)));
-  // `namesAction` reads the messages that have no parts, which are all that an agent of 0.5.0 sends.
-  assert.deepEqual(found.map(({ path }) => path), ["runtime/lib/errors.ts"]);
+  assert.deepEqual(found.map(({ path }) => path), []);
+});
+
+Deno.test('code builds errors with `cannot`, and gives no whole "Cannot …" to a RuntimeError', () => {
+  const classes = code.flatMap(({ text }) => [...text.matchAll(/class (\w+) extends RuntimeError/g)]);
+  const names = ["RuntimeError", ...classes.map(([, name]) => name)].join("|");
+  const create = String.raw`(new (${names})\(|super\("[a-z-]+",)`;
+  const whole = String.raw`["'\x60]Cannot `;
+  const direct = new RegExp(`${create}[^;]*${whole}`);
+  const named = new RegExp(String.raw`const (\w+) =\s*${whole}[^]{0,600}?${create}[^;]*\b\1\b`);
+  const found = code.filter(({ text }) => [direct, named].some((each) => each.test(withoutComments(text))));
+  assert.deepEqual(found.map(({ path }) => path), []);
 });
 
 Deno.test("code does not search the texts of notes, states and findings for words", () => {

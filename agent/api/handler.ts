@@ -51,6 +51,7 @@ import { countJson, withCountedBody } from "./request_size.ts";
 import { type ScopeView, tokenScope } from "./scope.ts";
 import { announceNodes } from "./tls/api_nodes.ts";
 import { wrongProtocol } from "./wrong_protocol.ts";
+import { WHOLE_MESSAGE } from "../../runtime/lib/error_tags.ts";
 
 /**
  * Maximum size of a single write to a response, in bytes. On HTTP/2, each write waits until the connection has drained
@@ -357,7 +358,8 @@ function answerRefusal(request: Request, response: Response, error: Refusal): vo
   const type = request.headers["content-type"] ?? "";
   const answer = response as ServerResponse;
   if (/^application\/grpc/.test(type)) {
-    const status = { "grpc-status": String(error.code), "grpc-message": encodeGrpcMessage(error.message) };
+    const message = encodeGrpcMessage(error.message);
+    const status = { ...WHOLE_MESSAGE, "grpc-status": String(error.code), "grpc-message": message };
     // gRPC clients receive the status in trailers. A Trailers-Only response is impossible here, because the headers do not end the
     // stream. gRPC-Web clients cannot read trailers, so they receive the status in the headers.
     const isTrailed = !/^application\/grpc-web/.test(type);

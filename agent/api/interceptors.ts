@@ -14,6 +14,7 @@ import { checkEntry, checkSpawn } from "../apps/validation/token_mounts.ts";
 import type { ScopeView } from "./scope.ts";
 import { ACCESS_LOST } from "./guard.ts";
 import { ERROR_TAG_HEADER } from "../../runtime/lib/error_tags.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 
 /** Rules of all methods that the API serves, by `callName`. */
 export type AccessTable = ReadonlyMap<string, MethodRule & { fields: FieldRules }>;
@@ -130,9 +131,10 @@ export function guardLink(table: AccessTable, core: Pick<ClusterCore, "hasWorseL
       core.hasWorseLink && request.service === AppService &&
       table.get(callName(request.method))!.isOverridable
     ) {
-      throw new ConnectError(
-        "Cannot change the application: this node's network connection drops large packets; run the command on another node",
-        Code.FailedPrecondition,
+      throw cannot(
+        "change the application",
+        "precondition",
+        "this node's network connection drops large packets; run the command on another node",
       );
     }
     return await next(request);

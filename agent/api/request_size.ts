@@ -18,6 +18,7 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import { MAX_JSON_DEPTH } from "../../runtime/lib/json.ts";
 import { envelopePrefix } from "../rpc/envelope_prefix.ts";
 import { MAX_MESSAGE_BYTES, MAX_REQUEST_OBJECTS, MAX_REQUEST_VALUES } from "./call_limits.ts";
+import { WHOLE_MESSAGE } from "../../runtime/lib/error_tags.ts";
 
 const [QUOTE, BACKSLASH, COMMA, BRACE, BRACKET] = new TextEncoder().encode('"\\,{[');
 
@@ -69,13 +70,8 @@ export function countBinary(schema: DescMessage, data: Uint8Array): void {
     countMessage(data, { tally: new Tally(), depth: 0, fields: fieldsOf(schema) });
   } catch (cause) {
     if (cause instanceof ConnectError) throw cause;
-    throw new ConnectError(
-      `Cannot read the request body: ${reasonOf(cause)}`,
-      Code.InvalidArgument,
-      {},
-      [],
-      cause,
-    );
+    const message = `Cannot read the request body: ${reasonOf(cause)}`;
+    throw new ConnectError(message, Code.InvalidArgument, WHOLE_MESSAGE, [], cause);
   }
 }
 
@@ -164,5 +160,5 @@ class Tally {
 
 function tooMany(limit: string): ConnectError {
   const message = `Cannot read the request body: it has more than ${limit}; send less in one request`;
-  return new ConnectError(message, Code.ResourceExhausted);
+  return new ConnectError(message, Code.ResourceExhausted, WHOLE_MESSAGE);
 }

@@ -6,7 +6,7 @@ import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import { ImageService } from "../../proto/gen/hypercore/v1/image_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { ProcessSession } from "../../runtime/engine.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { fake } from "../../tests/support/fake.ts";
 import { listenApi } from "../api/listener.ts";
@@ -223,7 +223,7 @@ function endlessSession(onDispose: () => void): ProcessSession {
     exitCode,
     [Symbol.asyncDispose]() {
       if (!end.signal.aborted) onDispose();
-      end.abort(new RuntimeError("canceled", "Cannot wait for the process: detached"));
+      end.abort(cannot("wait for the process", "canceled", "detached"));
       return Promise.resolve();
     },
   };

@@ -1,6 +1,6 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import type { ProcessSession, WindowSize } from "../../runtime/engine.ts";
 import { untilAborted } from "../../runtime/lib/async.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 
 /** Message from the client of an exec or attach session. */
 export type SessionRequest =
@@ -63,10 +63,7 @@ export async function takeStart<R extends { request: { case: string | undefined 
   const iterator = requests[Symbol.asyncIterator]();
   const first = await iterator.next();
   if (first.done || first.value.request.case !== "start") {
-    throw new ConnectError(
-      "Cannot open the session: the first message must be a start message",
-      Code.InvalidArgument,
-    );
+    throw cannot("open the session", "invalid", "the first message must be a start message");
   }
   return { first: first.value.request, rest: rest(iterator) };
 }
@@ -75,10 +72,7 @@ export async function takeStart<R extends { request: { case: string | undefined 
 export function windowSize(window: { columns: number; rows: number }): WindowSize {
   for (const [field, value] of Object.entries({ columns: window.columns, rows: window.rows })) {
     if (value < 1 || value > MAX_WINDOW) {
-      throw new ConnectError(
-        `Cannot accept ${field} "${value}": it must be 1 to ${MAX_WINDOW}`,
-        Code.InvalidArgument,
-      );
+      throw cannot(`accept ${field} "${value}"`, "invalid", `it must be 1 to ${MAX_WINDOW}`);
     }
   }
   return { columns: window.columns, rows: window.rows };
@@ -109,10 +103,7 @@ async function feed(
         break;
       case "signal":
         if (request.value < 1 || request.value > MAX_SIGNAL) {
-          throw new ConnectError(
-            `Cannot accept signal "${request.value}": it must be 1 to ${MAX_SIGNAL}`,
-            Code.InvalidArgument,
-          );
+          throw cannot(`accept signal "${request.value}"`, "invalid", `it must be 1 to ${MAX_SIGNAL}`);
         }
         await session.kill(request.value);
         break;
@@ -120,9 +111,9 @@ async function feed(
         if (request.value) return DETACHED;
         break;
       case "start":
-        throw new ConnectError("Cannot start the session again: it is already running", Code.InvalidArgument);
+        throw cannot("start the session again", "invalid", "it is already running");
       case undefined:
-        throw new ConnectError("Cannot accept an empty message", Code.InvalidArgument);
+        throw cannot("accept the message", "invalid", "it is empty");
     }
   }
 }

@@ -1,5 +1,5 @@
 import { create } from "@bufbuild/protobuf";
-import { Code, ConnectError, type HandlerContext, type ServiceImpl } from "@connectrpc/connect";
+import { type HandlerContext, type ServiceImpl } from "@connectrpc/connect";
 import {
   type AttachRequest,
   type ExecRequest,
@@ -425,10 +425,7 @@ async function* session<R extends ExecRequest | AttachRequest | ForwardPortReque
   const iterator = requests[Symbol.asyncIterator]();
   const first = await iterator.next();
   if (first.done || first.value.request.case !== "start") {
-    throw new ConnectError(
-      "Cannot open the session: the first message must be a start message",
-      Code.InvalidArgument,
-    );
+    throw cannot("open the session", "invalid", "the first message must be a start message");
   }
   const { id, nodeId } = to.view.locate(first.value.request.value.id);
   first.value.request.value.id = id;

@@ -13,7 +13,7 @@ import { ImageService } from "../../proto/gen/hypercore/v1/image_pb.ts";
 import { NodeService } from "../../proto/gen/hypercore/v1/node_pb.ts";
 import { PolicyService } from "../../proto/gen/hypercore/v1/policy_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { fakeMachine, TEST_CONFIG } from "../../tests/cluster/nodes.ts";
 import { until } from "../../tests/support/until.ts";
@@ -51,7 +51,7 @@ const images: Images = {
   list: () => Promise.resolve([image]),
   resolve: () => Promise.resolve(image.digest),
   names: () => Promise.resolve([image]),
-  remove: (ref) => Promise.reject(new RuntimeError("not-found", `Cannot remove image "${ref}": not found`)),
+  remove: (ref) => Promise.reject(cannot(`remove image "${ref}"`, "not-found", "not found")),
 };
 
 async function start(overrides: Partial<AgentConfig> = {}, token: string | undefined = TOKEN) {

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { Code, ConnectError, createClient, createRouterTransport } from "@connectrpc/connect";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../runtime/lib/errors.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { type CallOutcome, codeName, countCalls } from "./count_calls.ts";
 import { translateErrors } from "./errors.ts";
@@ -12,12 +12,12 @@ Deno.test("each call is counted once with its outcome", async () => {
   const transport = createRouterTransport(({ service }) => {
     service(ClusterService, {
       list: () => ({}),
-      stop: () => Promise.reject(new RuntimeError("exhausted", "Cannot stop: too many at once")),
+      stop: () => Promise.reject(cannot("stop", "exhausted", "too many at once")),
     });
     service(WorkloadService, {
       async *streamLogs({ id }) {
         yield { data: new Uint8Array(1) };
-        if (id === "bad") throw new RuntimeError("not-found", "Cannot find it");
+        if (id === "bad") throw new RuntimeError("not-found", "Cannot find it", { isWhole: true });
       },
     });
   }, { router: { interceptors: [countCalls((each) => outcomes.push(each)), translateErrors(silentLog)] } });

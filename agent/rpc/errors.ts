@@ -11,7 +11,7 @@ import {
 } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { mapError } from "../../runtime/lib/streams.ts";
-import { errorHeaders, tagOf } from "../../runtime/lib/error_tags.ts";
+import { AGENT_ERROR_HEADER, errorHeaders, tagOf, WHOLE_MESSAGE } from "../../runtime/lib/error_tags.ts";
 import { scopeOf } from "./principal.ts";
 import { ErrorPartsSchema } from "../../proto/gen/hypercore/v1/error_pb.ts";
 
@@ -40,9 +40,13 @@ const CODES: Readonly<Record<RuntimeErrorCode, Code>> = {
 
 /** Converts an error to a `ConnectError` for the client. Unexpected errors are logged, and sent without details. */
 export function toConnectError(error: unknown, log: Log): ConnectError {
-  if (error instanceof ConnectError) return error;
+  if (error instanceof ConnectError) {
+    const form = error.cause instanceof RuntimeError && error.cause.isWhole ? "whole" : "foreign";
+    if (!error.metadata.has(AGENT_ERROR_HEADER)) error.metadata.set(AGENT_ERROR_HEADER, form);
+    return error;
+  }
   if (error instanceof ExecStartError) {
-    return new ConnectError(error.message, CODES[error.code], undefined, [
+    return new ConnectError(error.message, CODES[error.code], errorHeaders(error), [
       { desc: ExecStartFailureSchema, value: { exitCode: error.exitCode } },
     ]);
   }
@@ -55,20 +59,21 @@ export function toConnectError(error: unknown, log: Log): ConnectError {
   }
   // Match by name, because Node's streams throw an AbortError that is not a DOMException.
   if (error instanceof Error && error.name === "AbortError") {
-    return new ConnectError("Cannot go on: canceled", Code.Canceled);
+    return toConnectError(cannot("go on", "canceled", "canceled"), log);
   }
   if (error instanceof DOMException && error.name === "TimeoutError") {
-    return new ConnectError("Cannot go on: timed out", Code.DeadlineExceeded);
+    return toConnectError(cannot("go on", "timeout", "timed out"), log);
   }
   // These codes mean that the caller disconnected while it was still sending, or before the end of a streamed
   // response.
   const { code } = (error ?? {}) as { code?: unknown };
   if (code === "ERR_STREAM_PREMATURE_CLOSE" || code === "ERR_HTTP2_INVALID_STREAM") {
-    return new ConnectError("Cannot go on: the connection was closed", Code.Unavailable);
+    return toConnectError(cannot("go on", "unavailable", "the connection was closed"), log);
   }
   if (isDiskFull(error)) return toConnectError(diskFull("store the change"), log);
   log.error("a call failed unexpectedly", { error: error instanceof Error ? error.stack : String(error) });
-  return new ConnectError("Cannot handle the request: internal error, see the agent's log", Code.Internal);
+  const message = "Cannot handle the request: internal error, see the agent's log";
+  return new ConnectError(message, Code.Internal, WHOLE_MESSAGE);
 }
 
 /**

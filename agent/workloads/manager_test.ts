@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { PreviewRequestSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../runtime/lib/errors.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { workloadState } from "./convert.ts";
 import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS, MAX_HOST_PORTS } from "../spec/limits.ts";
@@ -99,7 +99,7 @@ Deno.test("rule 8: concurrent starts are limited, and others are queued", async 
   await settle();
   const leave = new AbortController();
   const waiting = manager.spawn(small(), { signal: leave.signal });
-  leave.abort(new RuntimeError("canceled", "Cannot go on: the client left"));
+  leave.abort(cannot("go on", "canceled", "the client left"));
   await assert.rejects(waiting, { code: "canceled" });
   gate.resolve();
   await Promise.all(spawns);

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { MAX_PAUSE_MS } from "../spec/limits.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 import { request, settle, startManager } from "./testing.ts";
 
 Deno.test("rule 8: a workload is paused for a limited time, and then continues", async () => {
@@ -63,10 +63,7 @@ Deno.test("a workload is not paused while another one that shares its volume is 
   await pulling.promise;
   const refused = assert.rejects(
     manager.whilePaused(ids[0], () => Promise.resolve()),
-    new RuntimeError(
-      "timeout",
-      `Cannot pause workload "${ids[0]}": another workload that shares its volumes is busy`,
-    ),
+    cannot(`pause workload "${ids[0]}"`, "timeout", "another workload that shares its volumes is busy"),
   );
   await settle();
   assert.deepEqual([...engine.paused], []);

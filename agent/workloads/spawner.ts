@@ -363,7 +363,7 @@ export async function reservePorts(
     }
   } catch (error) {
     await stack.disposeAsync();
-    throw wrapError(error, "precondition");
+    throw wrapError(error, "precondition", { isWhole: true });
   }
   return stack;
 }

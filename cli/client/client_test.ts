@@ -2,8 +2,11 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import net from "node:net";
 import { Code, ConnectError } from "@connectrpc/connect";
+import { connectNodeAdapter } from "@connectrpc/connect-node";
+import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import http2 from "../../runtime/deno/http2.ts";
 import { toConnectError } from "../../agent/rpc/errors.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../runtime/lib/errors.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { type FakeApi, serveFakeApi } from "../testing/fake_api.ts";
 import { against } from "../testing/against.ts";
@@ -82,7 +85,7 @@ Deno.test("an agent's error is one line with escaped control characters", async 
 Deno.test("an agent's own error message is printed unchanged", async () => {
   const cluster: FakeApi["cluster"] = {
     stop() {
-      throw new ConnectError('Cannot find workload "w9": no such id', Code.NotFound);
+      throw cannot('find workload "w9"', "not-found", "no such id");
     },
   };
   assert.equal(
@@ -92,11 +95,11 @@ Deno.test("an agent's own error message is printed unchanged", async () => {
 });
 
 Deno.test("an agent without containerd is not reported as unreachable", async () => {
-  const message =
-    'Cannot create task "w9": containerd does not answer (connect ECONNREFUSED /c.sock, stream closed)';
+  const reason = "containerd does not answer (connect ECONNREFUSED /c.sock, stream closed)";
+  const message = `Cannot create task "w9": ${reason}`;
   const cluster: FakeApi["cluster"] = {
     stop() {
-      throw new ConnectError(message, Code.Unavailable);
+      throw cannot('create task "w9"', "unavailable", reason);
     },
   };
   assert.equal((await against({ cluster }, ["stop", "w9"])).err, `hypercore: ${message}\n`);
@@ -141,4 +144,16 @@ Deno.test("an error of the agent about another server is not taken for a failure
     ["list"],
   );
   assert.equal(err, "hypercore: Cannot list workloads: the registry says: connection refused\n");
+});
+
+Deno.test("an error of an agent of 0.5.0 is printed unchanged, although it has no header", async () => {
+  const message = 'Cannot create task "w9": containerd does not answer (connect ECONNREFUSED /c.sock)';
+  const stop = () => Promise.reject(new ConnectError(message, Code.Unavailable));
+  await using server = http2.createServer(
+    connectNodeAdapter({ routes: (router) => router.service(ClusterService, { stop }) }),
+  );
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const { port } = server.address() as net.AddressInfo;
+  const { err } = await runCli(["stop", "w9", "--api", `127.0.0.1:${port}`]);
+  assert.equal(err, `hypercore: ${message}\n`);
 });

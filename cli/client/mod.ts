@@ -34,8 +34,8 @@ import { type ClientOptions, DEFAULT_API } from "../options/mod.ts";
 import { parseHostPort } from "../parse/host_port.ts";
 import { parseSshDestination, type SshDestination } from "../parse/ssh_destination.ts";
 import { printable } from "../output/mod.ts";
-import { namesAction } from "../../runtime/lib/errors.ts";
-import { AGENT_ERROR_HEADER, tagOf } from "../../runtime/lib/error_tags.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { formOf, tagOf } from "../../runtime/lib/error_tags.ts";
 
 /** Name of the API token file in the agent's data directory. */
 export const TOKEN_FILE = "token";
@@ -245,9 +245,18 @@ export function apiError(
   if (error instanceof CommandError) return error;
   const failure = ConnectError.from(error);
   const staysOnNode = api.context?.needsOwnNode && isConnectionError(failure);
-  const reason = callReason(failure, api) +
+  const isWhole = hasWholeMessage(failure);
+  const reason = (isWhole ? printable(failure.rawMessage, MAX_MESSAGE) : callReason(failure, api)) +
     (staysOnNode ? "; this command concerns that node, so no other was tried" : "");
-  return new CommandError(reason, code, { subject: namesAction(reason) ? undefined : action, cause: error });
+  return new CommandError(reason, code, { subject: isWhole ? undefined : action, cause: error });
+}
+
+/** Reports whether the message of a failed call names the failed action, and is shown as it is. */
+function hasWholeMessage(error: ConnectError): boolean {
+  const { cause, code } = error;
+  if (cause instanceof CommandError || cause instanceof RuntimeError && cause.isWhole) return true;
+  // The agent's message for a rejected token does not say how to pass one, unless a running call has lost its access.
+  return code === Code.Unauthenticated ? tagOf(error) === "access-lost" : formOf(error) === "whole";
 }
 
 /** Reports whether an error arose on this side of the connection. The agent's own errors arrive without a cause. */
@@ -258,12 +267,8 @@ function isConnectionError({ cause, code }: ConnectError): boolean {
 function callReason(error: ConnectError, api: Api): string {
   const text = printable(error.rawMessage, MAX_MESSAGE);
   // Show the agent's own message as it is: "connection refused" in it is about another server, such as a
-  // registry. An agent of 0.5.0 does not send the header.
-  const isOfAgent = error.metadata.has(AGENT_ERROR_HEADER) || namesAction(text);
-  if (isOfAgent && error.code !== Code.Unauthenticated) return text;
-  // The agent has ended a running call, because the token is no longer valid. Its message already explains
-  // that.
-  if (tagOf(error) === "access-lost") return text;
+  // registry.
+  if (formOf(error) === "reason") return text;
   const { address, context } = api;
   const place = context === undefined ? address : `${context.node} of context "${context.name}"`;
   /** Returns how to give other flags. A context has to be saved again. */

@@ -10,6 +10,7 @@ import type { Io } from "../io.ts";
 import type { SshDestination } from "../parse/ssh_destination.ts";
 import type { Http2Api, Http2ApiOptions } from "./http2_api.ts";
 import { asRoot, NOT_FOUND, sshArgs, sshReason } from "./ssh.ts";
+import { WHOLE_MESSAGE } from "../../runtime/lib/error_tags.ts";
 
 /**
  * Prefix of the line that `node dial-stdio` prints before it forwards the agent's data. The rest of the line
@@ -98,7 +99,7 @@ async function dial(
     : code === NOT_FOUND
     ? "; install it"
     : "";
-  throw new ConnectError(`${action}: ${sshReason(code, stderr)}${hint}`, Code.Unavailable);
+  throw new ConnectError(`${action}: ${sshReason(code, stderr)}${hint}`, Code.Unavailable, WHOLE_MESSAGE);
 }
 
 /**

@@ -7,7 +7,7 @@ import * as v2 from "../../proto/gen/containerd/cgroups/v2/metrics_pb.ts";
 import { Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { fake } from "../../tests/support/fake.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
 import { CgroupMetrics } from "./cgroup_metrics.ts";
 import { MAX_LAST_METRICS, parseUsage, TaskMetrics } from "./metrics.ts";
@@ -112,7 +112,7 @@ Deno.test("without a response of the shim the last metrics are returned", async 
   const containerd = fakeTasks();
   const metrics = new TaskMetrics({ client: containerd.client, log: silentLog });
   const first = await metrics.read("c1");
-  containerd.failure = new RuntimeError("timeout", "Cannot call: no answer");
+  containerd.failure = cannot("call", "timeout", "no answer");
   assert.deepEqual(await metrics.read("c1"), first);
   await assert.rejects(metrics.read("c2"), /no answer/);
   await metrics.keepLast("c1", 1);
@@ -150,7 +150,7 @@ Deno.test("a running runc container is measured without containerd", async () =>
   assert.equal((await read("runsc")).cpuUs, 0);
   const endedPid = 2 ** 30; // above the kernel's maximum
   assert.equal((await read("runc", endedPid)).cpuUs, 0);
-  containerd.failure = new RuntimeError("timeout", "Cannot call: no answer");
+  containerd.failure = cannot("call", "timeout", "no answer");
   const { cpuUs, pid, isLast, ageMs } = await read("runc");
   assert.deepEqual([cpuUs, pid, isLast], [70, Deno.pid, false]);
   assert.ok(ageMs !== undefined);
@@ -167,7 +167,7 @@ function fakeTasks() {
   };
   const answer = <T>(value: T) => {
     if (containerd.failure !== undefined) return Promise.reject(containerd.failure);
-    if (containerd.areGone) return Promise.reject(new RuntimeError("not-found", "Cannot call: not found"));
+    if (containerd.areGone) return Promise.reject(cannot("call", "not-found", "not found"));
     return Promise.resolve(value);
   };
   const tasks = {

@@ -14,7 +14,7 @@ import { Shares } from "../volumes/shares.ts";
 import { DockerSockets } from "../volumes/docker_sockets.ts";
 import { RamFiles } from "../volumes/ram_files.ts";
 import { ContainerIo } from "../io/mod.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { type Log, silentLog } from "../lib/log.ts";
 import { CONTAINER_CAPABILITIES } from "../oci/capabilities.ts";
 import { LayerFiles } from "../oci/layer_files.ts";
@@ -341,7 +341,7 @@ export async function testImages(client: ContainerdClient): Promise<Images> {
   return {
     ensure(reference) {
       if (reference !== TEST_IMAGE) {
-        return Promise.reject(new RuntimeError("not-found", `Cannot pull image "${reference}": not found`));
+        return Promise.reject(cannot(`pull image "${reference}"`, "not-found", "not found"));
       }
       const digest = `sha256:${"1".repeat(64)}`;
       return Promise.resolve({

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { ContainerSchema } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { cgroupHierarchies } from "../kernel/cgroups.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
 import { leftoverBundle } from "./task.ts";
 import { parseShim } from "./orphaned_processes.ts";
@@ -113,7 +113,7 @@ Deno.test("only directories of the same container's earlier tasks are leftovers"
   const owner = { namespace: "n", id: "c" };
   const tasks = "/run/containerd/io.containerd.runtime.v2.task";
   const complaint = (path: string) =>
-    new RuntimeError("failed", `Cannot create task "c": failed to start shim: mkdir ${path}: file exists`);
+    cannot(`create task "c"`, "failed", `failed to start shim: mkdir ${path}: file exists`);
   assert.equal(leftoverBundle(complaint(`${tasks}/n/c`), owner), `${tasks}/n/c`);
   for (const path of [`${tasks}/n/d`, `${tasks}/m/c`, "/n/c", `${tasks}/n/c/rootfs`]) {
     assert.equal(leftoverBundle(complaint(path), owner), undefined);

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { startFaultRegistry } from "../../tests/support/fault_registry.ts";
 import { buildImage, buildIndex } from "../../tests/support/images.ts";
 import { newSigner, putReferrers, signatureBundle } from "../../tests/support/signatures.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot } from "../lib/errors.ts";
 import { ImageBench, refusal } from "./testing.ts";
 import type { SignatureRule } from "../contract/images.ts";
 
@@ -19,7 +19,7 @@ Deno.test("only the signed version of an image is used, with its signature kept 
     keys: { release: pem },
     judge(result) {
       if ("reason" in result) {
-        throw new RuntimeError("denied", `Cannot use ${result.digest}: ${result.reason}`);
+        throw cannot(`use ${result.digest}`, "denied", result.reason);
       }
     },
   }];

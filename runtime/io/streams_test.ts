@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { fake } from "../../tests/support/fake.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { cannot, RuntimeError } from "../lib/errors.ts";
 import { concatBytes } from "../lib/streams.ts";
 import { silentLog } from "../lib/log.ts";
 import { mergeEnv } from "../oci/spec.ts";
@@ -165,10 +165,7 @@ Deno.test("an exec inherits the container's spec except for its options", () => 
 
 Deno.test("runc's errors for commands that cannot start map to exit codes", () => {
   const said = (text: string) =>
-    new RuntimeError(
-      "failed",
-      `Cannot start task "c": OCI runtime exec failed: unable to start container process: ${text}`,
-    );
+    cannot(`start task "c"`, "failed", `OCI runtime exec failed: unable to start container process: ${text}`);
   const table: [string, number][] = [
     ['exec: "nope": executable file not found in $PATH: unknown', 127],
     ['exec: "/nope": stat /nope: no such file or directory: unknown', 127],

@@ -5,13 +5,26 @@
  *
  * @module
  */
-import { ConnectError } from "@connectrpc/connect";
+import { Code, ConnectError } from "@connectrpc/connect";
 
 /** Name of the response header or trailer that carries the error tag of a failed call. */
 export const ERROR_TAG_HEADER = "hypercore-error-tag";
 
-/** Name of the header that marks an error as the agent's answer, as opposed to a failure of the connection. */
+/** Name of the header that carries the {@linkcode MessageForm} of an agent's error. */
 export const AGENT_ERROR_HEADER = "hypercore-agent-error";
+
+/** What the message of a failed call consists of. */
+export type MessageForm =
+  | "whole" // Hypercore's own message, which names the failed action
+  | "reason" // Hypercore's own reason, to which the caller adds the action
+  | "foreign"; // the words of the connection or of the RPC library
+
+/** Headers for a `ConnectError` whose message names the failed action. */
+export const WHOLE_MESSAGE = { [AGENT_ERROR_HEADER]: "whole" } as const;
+
+/** Matches the messages with which the Connect library ends a call on the server. */
+const OF_LIBRARY =
+  /^(the operation timed out|protocol error|message size|timeout \d|(parse|serialize) binary)/;
 
 /** Name of the header that carries {@linkcode nodesOf} a failed call, as the keys of a query string. */
 const NODES_HEADER = "hypercore-error-nodes";
@@ -80,12 +93,23 @@ export function nodesOf(error: unknown): string[] {
   return [...new Set([...own, ...nodesOf(error.cause)])];
 }
 
+/**
+ * Returns the form of a failed call's message. An agent of 0.5.0 sends no header. Its errors differ from failures of the
+ * connection by their gRPC status, and count as whole.
+ */
+export function formOf({ metadata, code, rawMessage }: ConnectError): MessageForm {
+  const form = metadata.get(AGENT_ERROR_HEADER);
+  if (form !== null) return form as MessageForm;
+  const isOfLibrary = code === Code.Unimplemented || OF_LIBRARY.test(rawMessage);
+  return metadata.has("grpc-status") && !isOfLibrary ? "whole" : "foreign";
+}
+
 /** Returns the headers with which an agent sends an error. */
-export function errorHeaders(error: Error): Record<string, string> {
+export function errorHeaders(error: Error & { isWhole?: boolean }): Record<string, string> {
   const tag = tagOf(error);
   const nodes = nodesOf(error).map(encodeURIComponent).join("&");
   return {
-    [AGENT_ERROR_HEADER]: "1",
+    [AGENT_ERROR_HEADER]: error.isWhole ? "whole" : "reason",
     ...tag && { [ERROR_TAG_HEADER]: tag },
     ...nodes && { [NODES_HEADER]: nodes },
   };

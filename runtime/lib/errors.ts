@@ -19,6 +19,8 @@ export type RuntimeErrorCode =
 export interface RuntimeErrorOptions extends ErrorOptions, Tagged {
   /** What has failed, such as `move workload "web"`. Without an action, the reason is the whole message. */
   readonly action?: string;
+  /** Set if the reason itself names the failed action, as a message does that has arrived without its parts. */
+  readonly isWhole?: boolean;
   /** The invalid field of a request, such as `health.retries`. */
   readonly field?: string;
   /** The value of that field, as the message quotes it. */
@@ -34,6 +36,7 @@ export class RuntimeError extends Error implements RuntimeErrorOptions {
   declare readonly tag?: ErrorTag;
   declare readonly nodes?: readonly string[];
   declare readonly action?: string;
+  declare readonly isWhole?: boolean;
   declare readonly field?: string;
   declare readonly value?: string;
 
@@ -41,6 +44,7 @@ export class RuntimeError extends Error implements RuntimeErrorOptions {
     const { action, field, value, tag, nodes } = options;
     super(action === undefined ? reason : `Cannot ${action}: ${reason}`, options);
     if (action !== undefined) this.action = action;
+    if (action !== undefined || options.isWhole) this.isWhole = true;
     if (field !== undefined) Object.assign(this, { field, value });
     if (tag !== undefined) this.tag = tag;
     if (nodes !== undefined) this.nodes = nodes;
@@ -61,10 +65,10 @@ export function cannot(
 export function wrapError(
   error: unknown,
   code: RuntimeErrorCode,
-  { suffix = "", ...options }: ErrorOptions & Tagged & { suffix?: string } = {},
+  { suffix = "", ...options }: RuntimeErrorOptions & { suffix?: string } = {},
 ): RuntimeError {
-  const action = error instanceof RuntimeError ? error.action : undefined;
-  return new RuntimeError(code, bareReason(error) + suffix, { action, cause: error, ...options });
+  const { action, isWhole }: RuntimeErrorOptions = error instanceof RuntimeError ? error : {};
+  return new RuntimeError(code, bareReason(error) + suffix, { action, isWhole, cause: error, ...options });
 }
 
 /** Returns the message of an error, or the text of another thrown value. */
@@ -79,14 +83,6 @@ export function reasonOf(error: unknown): string {
 export function bareReason(error: unknown, action?: string): string {
   const isBare = error instanceof RuntimeError && (action === undefined || action === error.action);
   return isBare ? error.reason : reasonOf(error);
-}
-
-/**
- * Reports whether the message of a failed call already names the failed action. An error's parts cannot tell
- * that, because an agent sends none for a message that was given whole.
- */
-export function namesAction(message: string): boolean {
-  return message.startsWith("Cannot ");
 }
 
 /** Returns a thrown value as an Error. */

@@ -51,7 +51,7 @@ export class ManagedDirectoryConsent {
     const { store, application } = this;
     // A write block that is left over would pass for the owner's own immutable attributes.
     const [problem] = await this.#transitions.completeEnds();
-    if (problem !== undefined) throw new RuntimeError("precondition", problem);
+    if (problem !== undefined) throw new RuntimeError("precondition", problem, { isWhole: true });
     const own = (await store.list()).filter((each) => each.application === application);
     const askedAtMs = isAsked || own.length === 0 ? Date.now() : own[0].askedAtMs;
     await using added = new AsyncDisposableStack();

@@ -6,7 +6,7 @@
  * @module
  */
 import type { DiskLevel } from "../kernel/disk_level.ts";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { reasonOf, RuntimeError, wrapError } from "../lib/errors.ts";
 import type { CopyAge, MountIdentity } from "./stamp.ts";
 import type { OnProgress } from "../lib/progress.ts";
 
@@ -671,6 +671,10 @@ export class CopiesDifferError extends PeerError {
  */
 export class FileSystemError extends RuntimeError {
   constructor(cause: unknown) {
-    super(cause instanceof RuntimeError ? cause.code : "failed", reasonOf(cause), { cause });
+    const { code, reason, action, isWhole } = wrapError(
+      cause,
+      cause instanceof RuntimeError ? cause.code : "failed",
+    );
+    super(code, reason, { action, isWhole, cause });
   }
 }

@@ -25,7 +25,7 @@ import {
 import type { ImageHealthcheck } from "../image/mod.ts";
 import { ExecStartError, EXIT_NOT_FOUND } from "../io/exec_error.ts";
 import { LOG_OWNER_LABEL, parseLogOwner } from "../contract/logs.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
+import { cannot, type RuntimeErrorCode } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import { mergeEnv } from "../oci/spec.ts";
 import { chooseAccelerator, parseVmSelection, VM_RUNTIME, vmError } from "../vm/selection.ts";
@@ -150,10 +150,10 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     return this.#lock.run(spec.id, async () => {
       await this.#begin("create", spec.id, options.signal);
       if (this.#entries.has(spec.id)) {
-        throw new RuntimeError("already-exists", `Cannot create container "${spec.id}": it exists already`);
+        throw cannot(`create container "${spec.id}"`, "already-exists", "it exists already");
       }
       if (this.images !== undefined && !this.images.has(spec.image)) {
-        throw new RuntimeError("not-found", `Cannot pull image "${spec.image}": not found`);
+        throw cannot(`pull image "${spec.image}"`, "not-found", "not found");
       }
       const imageDigest = spec.imageDigest ?? this.digests.get(spec.image) ?? `sha256:${"0".repeat(64)}`;
       for (const rule of spec.signatures ?? []) {
@@ -205,7 +205,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
       await this.#begin("start", id, options.signal);
       const entry = this.#entry("start", id);
       if (entry.info.status !== "created") {
-        throw new RuntimeError("failed", `Cannot start container "${id}": it is ${entry.info.status}`);
+        throw cannot(`start container "${id}"`, "failed", `it is ${entry.info.status}`);
       }
       entry.info.status = "running";
       return entry.waitedMs = this.#nowMs() - entry.startedAtMs;
@@ -226,7 +226,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
       await this.#checkShares(entry.spec, options);
       const { info } = entry;
       if (info.status === "running" || info.status === "paused") {
-        throw new RuntimeError("precondition", `Cannot ${verb} container "${id}": it is ${info.status}`);
+        throw cannot(`${verb} container "${id}"`, "precondition", `it is ${info.status}`);
       }
       Object.assign(info.labels, options.labels);
       entry.spec = { ...entry.spec, files: options.files, env: mergeEnv(entry.spec.env, options.env ?? []) };
@@ -274,7 +274,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
       await this.#begin("retire", id, options.signal);
       const { info } = this.#entry("retire", id);
       if (info.status === "running" || info.status === "paused") {
-        throw new RuntimeError("precondition", `Cannot retire container "${id}": it is ${info.status}`);
+        throw cannot(`retire container "${id}"`, "precondition", `it is ${info.status}`);
       }
       this.#dropTask(id);
       delete info.address;
@@ -321,7 +321,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     this.#keepLast(id);
     const metrics = this.#last.get(id);
     if (metrics !== undefined) return { ...metrics };
-    throw new RuntimeError("not-found", `Cannot measure container "${id}": it is not running`);
+    throw cannot(`measure container "${id}"`, "not-found", "it is not running");
   }
 
   haveDifferentNetworks(): Promise<boolean> {
@@ -386,7 +386,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
         info.id === id && removedAtMs === (removedMs ?? removedAtMs)
       );
     if (entry === undefined) {
-      throw new RuntimeError("not-found", `Cannot read the log of "${id}": there is none`);
+      throw cannot(`read the log of "${id}"`, "not-found", "there is none");
     }
     let next = options.tail === undefined ? 0 : Math.max(0, entry.log.length - options.tail);
     for (;;) {
@@ -402,7 +402,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     await this.#begin("exec", id, options.signal);
     const { info } = this.#entry("exec in", id);
     if (info.status !== "running") {
-      throw new RuntimeError("precondition", `Cannot exec in container "${id}": it is not running`);
+      throw cannot(`exec in container "${id}"`, "precondition", "it is not running");
     }
     return memoryProcess(this.onExec(id, options), { ...options, pid: this.#nextPid++ });
   }
@@ -411,7 +411,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     await this.#begin("attach", id, options.signal);
     const { info, spec } = this.#entry("attach to", id);
     if (info.status !== "running") {
-      throw new RuntimeError("precondition", `Cannot attach to container "${id}": it is not running`);
+      throw cannot(`attach to container "${id}"`, "precondition", "it is not running");
     }
     const end = new AbortController();
     const exitCode = this.#events.exitOf(id);
@@ -456,7 +456,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   exit(id: string, exitCode: number): void {
     const { info } = this.#entry("end", id);
     if (info.status !== "running" && info.status !== "paused" && info.status !== "suspended") {
-      throw new RuntimeError("precondition", `Cannot end container "${id}": it is not running`);
+      throw cannot(`end container "${id}"`, "precondition", "it is not running");
     }
     const { pid } = info;
     Object.assign(info, { status: "stopped", exitCode, exitedAtMs: this.#nowMs() });
@@ -530,7 +530,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   #begin(method: string, id?: string, signal?: AbortSignal): Promise<void> {
     const what = id === undefined ? method : `${method} container "${id}"`;
     const refuse = (code: RuntimeErrorCode, reason: string, cause?: unknown) =>
-      Promise.reject(new RuntimeError(code, `Cannot ${what}: ${reason}`, { cause }));
+      Promise.reject(cannot(what, code, reason, { cause }));
     const isValid = id === undefined || (id.length <= MAX_ID_LENGTH && ID.test(id));
     if (!isValid) return refuse("invalid", "it is not a valid container id");
     if (signal?.aborted) return refuse("canceled", "canceled", signal.reason);
@@ -544,7 +544,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
       options.onStep?.(step);
       await this.onStep?.(id, step);
       if (options.signal?.aborted) {
-        throw new RuntimeError("canceled", `Cannot ${verb} container "${id}": canceled`, {
+        throw cannot(`${verb} container "${id}"`, "canceled", "canceled", {
           cause: options.signal.reason,
         });
       }
@@ -554,7 +554,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   #entry(verb: string, id: string): Entry {
     const entry = this.#entries.get(id);
     if (entry === undefined) {
-      throw new RuntimeError("not-found", `Cannot ${verb} container "${id}": not found`);
+      throw cannot(`${verb} container "${id}"`, "not-found", "not found");
     }
     return entry;
   }
@@ -622,7 +622,7 @@ export class MemoryEvents {
     for await (const event of this.watch(end.signal)) {
       if (event.type === "exit" && event.id === id) return event.exitCode;
     }
-    throw new RuntimeError("failed", `Cannot wait for container "${id}": the engine is closed`);
+    throw cannot(`wait for container "${id}"`, "failed", "the engine is closed");
   }
 }
 
@@ -641,7 +641,7 @@ export class MemoryFiles implements FileAccess {
   ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
     const archive = await Promise.resolve(this.archives.get(`${id}${path}`));
     if (archive === undefined) {
-      throw new RuntimeError("not-found", `Cannot read "${path}" of workload "${id}": it does not exist`);
+      throw cannot(`read "${path}" of workload "${id}"`, "not-found", "it does not exist");
     }
     yield new TextEncoder().encode(archive);
   }
@@ -752,7 +752,7 @@ function memorySession(options: {
     write: () =>
       options.stdin
         ? Promise.resolve()
-        : Promise.reject(new RuntimeError("precondition", "Cannot write to the process: stdin is not open")),
+        : Promise.reject(cannot("write to the process", "precondition", "stdin is not open")),
     closeStdin: () => Promise.resolve(),
     resize: () => Promise.resolve(),
     kill(signal) {

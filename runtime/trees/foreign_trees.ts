@@ -179,7 +179,7 @@ class ForeignFile implements Disposable {
   readLink(): string {
     const buffer = new Uint8Array(MAX_PATH_BYTES);
     const length = libc.readlinkat(this.fd, cString(""), buffer, BigInt(buffer.length));
-    if (length < 0n) throw new RuntimeError("failed", "Cannot read a symbolic link of the container");
+    if (length < 0n) throw cannot("read a symbolic link of the container", "failed", "system error");
     return new TextDecoder().decode(buffer.subarray(0, Number(length)));
   }
 

@@ -138,7 +138,7 @@ const GRANTS = {
 /** Returns a scope in a cluster whose only workload is "shop". */
 function scopeOf(name: string): Scope {
   const find = (text: string) => {
-    if (text !== "shop") throw new RuntimeError("not-found", "Cannot find it");
+    if (text !== "shop") throw new RuntimeError("not-found", "Cannot find it", { isWhole: true });
     return { workload: { id: "0123456789ab", sourceRequest: { name: text } } } as ListedInstance;
   };
   return tokenScope({ name: "ci", role: "operate", scope: name, grants: GRANTS }, {

@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ScheduleService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { clientOf, startNodes, type TestNode } from "./nodes.ts";
 import { until } from "../support/until.ts";
@@ -84,7 +84,7 @@ Deno.test("a revision keeps its image version although a late write has replaced
 Deno.test("a spawn falls back to a node that has the image, also if its offer is late", async () => {
   let delay = Promise.resolve();
   const images = (present: boolean) => ({
-    pull: () => Promise.reject(new RuntimeError("not-found", "Cannot pull image: not found")),
+    pull: () => Promise.reject(cannot("pull image", "not-found", "not found")),
     load: () => Promise.resolve([]),
     ensure: () => Promise.resolve(),
     resolve: () => Promise.reject(new Error("no registry is asked")),

@@ -5,7 +5,7 @@ import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ClusterAdminService, type MoveEvent } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { TransferService } from "../../proto/gen/hypercore/v1/transfer_pb.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../runtime/lib/errors.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { callContext, startNodes, type TestNode } from "./nodes.ts";
@@ -198,7 +198,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
       arm(_from, to) {
         engines.get(to)!.failNext(
           "create",
-          new RuntimeError("exhausted", "Cannot create it: the disk is full"),
+          cannot("create it", "exhausted", "the disk is full"),
         );
       },
       error: /the disk is full/,
@@ -217,7 +217,9 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
           const renew: typeof source.renew = (request, options) => {
             if (!isCreated || request.leaseMs === 0) return source.renew(request, options);
             setTimeout(refused.resolve);
-            return Promise.reject(new RuntimeError("precondition", "Cannot hold it any longer"));
+            return Promise.reject(
+              new RuntimeError("precondition", "Cannot hold it any longer", { isWhole: true }),
+            );
           };
           return { ...source, renew } as never;
         };
@@ -234,7 +236,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
         let failures = 1;
         engines.get(from)!.onRestorePoint = (moment) => {
           if (moment === "decided" && failures-- > 0) {
-            throw new RuntimeError("unavailable", "Cannot label it");
+            throw new RuntimeError("unavailable", "Cannot label it", { isWhole: true });
           }
         };
       },
@@ -255,7 +257,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
         engines.get(from)!.onRestorePoint = (moment) => {
           if (moment !== "decided") return;
           void nodes.get(from)![Symbol.asyncDispose]();
-          throw new RuntimeError("unavailable", "Cannot label it");
+          throw new RuntimeError("unavailable", "Cannot label it", { isWhole: true });
         };
       },
       after: (from) => at.restart(from),
@@ -278,7 +280,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
         engines.get(to)!.onRestorePoint = (moment) => {
           if (moment === "restarting") ended.resolve(nodes.get(to)![Symbol.asyncDispose]());
           else if (moment !== "taking" || failures-- <= 0) return;
-          throw new RuntimeError("unavailable", "Cannot reach containerd");
+          throw new RuntimeError("unavailable", "Cannot reach containerd", { isWhole: true });
         };
       },
       reached: () => ended.promise,

@@ -32,7 +32,7 @@ import type { VolumeRecords } from "../../agent/storage/volumes/volume_records.t
 import { FakeProxy, FakeSleepGates } from "../../agent/workloads/testing.ts";
 import { FakePortForwarding } from "../../agent/network/ports/testing.ts";
 import { createSerf, type Serf } from "../../gossip/mod.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { MemoryBlockStore } from "../../runtime/mirror/testing/memory_store.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
@@ -342,7 +342,7 @@ export const TEST_CONFIG: AgentConfig = {
   logFormat: "text",
 };
 
-const notFound = (ref: string) => new RuntimeError("not-found", `Cannot pull image "${ref}": not found`);
+const notFound = (ref: string) => cannot(`pull image "${ref}"`, "not-found", "not found");
 
 /** An image store that has nothing, and reaches no registry. */
 export const NO_IMAGES: Images = {
@@ -352,5 +352,5 @@ export const NO_IMAGES: Images = {
   ensure: () => Promise.resolve(),
   list: () => Promise.resolve([]),
   names: () => Promise.resolve([]),
-  remove: (ref) => Promise.reject(new RuntimeError("not-found", `Cannot remove image "${ref}": not found`)),
+  remove: (ref) => Promise.reject(cannot(`remove image "${ref}"`, "not-found", "not found")),
 };

@@ -271,7 +271,7 @@ Deno.test("the log of a service has the lines of all its containers", async (t) 
     engines.n1.create = async (spec, options) => {
       await create(spec, options);
       await engines.n1.remove(spec.id);
-      throw new RuntimeError("invalid", "Cannot start it");
+      throw new RuntimeError("invalid", "Cannot start it", { isWhole: true });
     };
     assert.match((await problemOf(apps.update({ id: "two", imageRef: "two:2" })))!, /Cannot start it/);
     engines.n1.create = create;

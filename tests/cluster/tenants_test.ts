@@ -273,7 +273,8 @@ Deno.test("a scope is a tenant", async (t) => {
 
   await t.step("a purge fails if a node cannot delete its builds", async () => {
     const { remove } = imagesOfN2;
-    imagesOfN2.remove = () => Promise.reject(new RuntimeError("unavailable", "Cannot reach containerd"));
+    imagesOfN2.remove = () =>
+      Promise.reject(new RuntimeError("unavailable", "Cannot reach containerd", { isWhole: true }));
     assert.match(
       await run(ADMIN, "remove --purge --scope cron-* --yes", 1),
       /Node n2 still has .*containerd/,

@@ -1,4 +1,5 @@
-import { Code, ConnectError, createContextKey, type HandlerContext } from "@connectrpc/connect";
+import { createContextKey, type HandlerContext } from "@connectrpc/connect";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 /** Node that makes a call, authenticated as a member of the cluster. */
 export interface Caller {
@@ -15,8 +16,5 @@ export const CALLER = createContextKey<Caller | undefined>(undefined, { descript
 export function callerOf(context: Pick<HandlerContext, "values">): Caller {
   const caller = context.values.get(CALLER);
   if (caller !== undefined) return caller;
-  throw new ConnectError(
-    "Cannot handle the request: only nodes of the cluster may send it",
-    Code.PermissionDenied,
-  );
+  throw cannot("handle the request", "denied", "only nodes of the cluster may send it");
 }

@@ -5,7 +5,7 @@ import { ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 import { PeerService } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { tagOf } from "../../../runtime/lib/error_tags.ts";
-import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { freePort } from "../../../tests/support/free_port.ts";
@@ -177,12 +177,12 @@ Deno.test("the deadline of a unary call reaches the other node", async () => {
 
 Deno.test("errors of a remote handler are rethrown by the call", async () => {
   const thrown: Error[] = [
-    new RuntimeError("not-found", 'Cannot find workload "web": no such workload'),
-    new RuntimeError("exhausted", "Cannot open more log streams: 64 are open already"),
-    new RuntimeError("unavailable", "Cannot ask containerd: it does not answer"),
-    new RuntimeError("denied", "Cannot run it: forbidden"),
-    new RuntimeError("not-found", "Cannot use it: in any words", { tag: "other-platform" }),
-    new ExecStartError('Cannot exec "x" in "y": executable file not found', 127),
+    cannot('find workload "web"', "not-found", "no such workload"),
+    cannot("open more log streams", "exhausted", "64 are open already"),
+    cannot("ask containerd", "unavailable", "it does not answer"),
+    cannot("run it", "denied", "forbidden"),
+    cannot("use it", "not-found", "in any words", { tag: "other-platform" }),
+    new ExecStartError("executable file not found", 127, { action: 'exec "x" in "y"' }),
   ];
   await using pair = await startPair({
     peer: {

@@ -1,8 +1,8 @@
 import type { DescMethod } from "@bufbuild/protobuf";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { ExecStartFailureSchema } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
-import { cannot, namesAction, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
-import { AGENT_ERROR_HEADER } from "../../../runtime/lib/error_tags.ts";
+import { cannot, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
+import { formOf } from "../../../runtime/lib/error_tags.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { HandshakeError } from "./handshake/messages.ts";
 import { ErrorPartsSchema } from "../../../proto/gen/hypercore/v1/error_pb.ts";
@@ -37,10 +37,9 @@ export function errorOfCall(error: unknown, { node, method, signal }: FailedCall
     const cause = signal.reason ?? error;
     return cannot(`${verb} on node "${node}"`, "canceled", "canceled", { cause });
   }
-  const [parts] = failure.findDetails(ErrorPartsSchema);
-  const isWhole = parts !== undefined || namesAction(failure.rawMessage);
+  const form = formOf(failure);
   // Whether the other node's agent produced this error, as opposed to the connection.
-  const isTheirs = isWhole || failure.metadata.has(AGENT_ERROR_HEADER);
+  const isTheirs = form !== "foreign";
   if (isConnectionLoss(failure) || failure.code === Code.Unavailable && !isTheirs) {
     return unreachable(node, connectionReason(failure), { cause: error });
   }
@@ -48,14 +47,15 @@ export function errorOfCall(error: unknown, { node, method, signal }: FailedCall
     const reason = "it did not respond in time";
     return cannot(`${verb} on node "${node}"`, "timeout", reason, { cause: error, nodes: [node] });
   }
-  const message = isWhole ? failure.rawMessage : `Cannot ${verb} on node "${node}": ${failure.rawMessage}`;
+  const [parts] = failure.findDetails(ErrorPartsSchema);
+  const { reason = failure.rawMessage, field, value } = parts ?? {};
+  const action = form === "whole" ? parts?.action : `${verb} on node "${node}"`;
+  const options = { action, field, value, isWhole: true, cause: error };
   const [start] = failure.findDetails(ExecStartFailureSchema);
   if (start?.exitCode === 126 || start?.exitCode === 127) {
-    return new ExecStartError(message, start.exitCode, { cause: error });
+    return new ExecStartError(reason, start.exitCode, options);
   }
-  const { action, reason = message, field, value } = parts ?? {};
-  const options = { action, field, value, cause: error, nodes: [node] };
-  return new RuntimeError(CODES[failure.code] ?? "failed", reason, options);
+  return new RuntimeError(CODES[failure.code] ?? "failed", reason, { ...options, nodes: [node] });
 }
 
 /** Returns the reason of a connection failure for error messages, such as "connection refused". */

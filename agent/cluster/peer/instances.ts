@@ -11,6 +11,7 @@ import { peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { callerOf } from "./caller.ts";
 import type { PeerAddress } from "./handshake/dial.ts";
+import { WHOLE_MESSAGE } from "../../../runtime/lib/error_tags.ts";
 
 /** Request header that carries the instance id of the calling agent. */
 const INSTANCE_HEADER = "hypercore-instance";
@@ -142,7 +143,7 @@ export class Instances {
       return await next(request);
     }
     const message = "Cannot handle the request: another machine runs with the identity of the calling node";
-    throw new ConnectError(message, Code.Unavailable, { [CLONE_TRAILER]: "1" });
+    throw new ConnectError(message, Code.Unavailable, { ...WHOLE_MESSAGE, [CLONE_TRAILER]: "1" });
   };
 
   /**

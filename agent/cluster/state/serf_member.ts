@@ -229,7 +229,7 @@ export class SerfMember implements AsyncDisposable {
     try {
       return await this.#serf.join(addresses, { signal });
     } catch (error) {
-      throw wrapError(error, "unavailable");
+      throw wrapError(error, "unavailable", { isWhole: true });
     }
   }
 
@@ -290,7 +290,7 @@ export class SerfMember implements AsyncDisposable {
     try {
       return await this.#serf.query(name, options);
     } catch (error) {
-      throw wrapError(error, "invalid");
+      throw wrapError(error, "invalid", { isWhole: true });
     }
   }
 
@@ -414,7 +414,7 @@ export class SerfMember implements AsyncDisposable {
     try {
       work();
     } catch (error) {
-      throw wrapError(error, "invalid");
+      throw wrapError(error, "invalid", { isWhole: true });
     }
   }
 }

@@ -1,5 +1,5 @@
 import type { ReadLogsRequest } from "../../../proto/gen/hypercore/v1/log_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { precedes } from "../../calls/log_position.ts";
 import { mergeByTime } from "./merge.ts";
@@ -147,7 +147,7 @@ export class History {
     const node = this.#nodes.getOrInsertComputed(log.nodeId, () => new AbortController());
     const { signal } = node;
     const startTimer = () =>
-      setTimeout(() => node.abort(new RuntimeError("timeout", "Cannot read a log in time")), NEXT_LINES_MS);
+      setTimeout(() => node.abort(cannot("read a log", "timeout", "timed out")), NEXT_LINES_MS);
     let timer = startTimer();
     try {
       signal.throwIfAborted();

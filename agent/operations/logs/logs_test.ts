@@ -109,7 +109,7 @@ class Cluster {
         this.asked.push(nodeId);
         if (fault !== "silent") return { logs: listLocalLogs(request, fake({ listLogs: () => logs })) };
         await sleep(timeoutMs);
-        throw new RuntimeError("timeout", "Cannot list");
+        throw new RuntimeError("timeout", "Cannot list", { isWhole: true });
       },
       streamLogs: (request: StreamLogsRequest, { signal }: { signal: AbortSignal }) =>
         this.#stream(this.nodes[nodeId], request, signal),

@@ -14,7 +14,9 @@ Deno.test("a token's scope omits histories of other ids, but keeps those of its 
   const view = fake<ScopeView>({
     isSchedule: () => false,
     find(id: string) {
-      if (names[id] === undefined) throw new RuntimeError("not-found", `Cannot find workload "${id}"`);
+      if (names[id] === undefined) {
+        throw new RuntimeError("not-found", `Cannot find workload "${id}"`, { isWhole: true });
+      }
       return { workload: { id, sourceRequest: { name: names[id] } } };
     },
   });

@@ -2,13 +2,13 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { ServiceReleaseSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ImageDecision } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { MissingImages, type MissingImagesOptions } from "./missing_images.ts";
 
 const OLD = `sha256:${"1".repeat(64)}`;
 const NEW = `sha256:${"2".repeat(64)}`;
-const GONE = new RuntimeError("not-found", "Cannot pull: the registry has no such image");
+const GONE = cannot("pull", "not-found", "the registry has no such image");
 const DOWN = new RuntimeError("unavailable", "Cannot reach the registry");
 const ARM = new RuntimeError("not-found", "Cannot use image", { tag: "other-platform" });
 /** By image name: what its tag resolves to, and why the version {@linkcode OLD} cannot be fetched. */

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { memoryIdentity } from "../../trust/beacon/testing.ts";
 import { SourceHold } from "./source_hold.ts";
@@ -13,7 +13,7 @@ async function beginHold(answerMs: () => number): Promise<SourceHold> {
       if (leaseMs === 0) return;
       const delayMs = answerMs();
       await sleep(Math.min(delayMs, options.timeoutMs), options.signal);
-      if (delayMs > options.timeoutMs) throw new RuntimeError("timeout", "Cannot renew: no answer");
+      if (delayMs > options.timeoutMs) throw cannot("renew", "timeout", "no answer");
     },
   };
   const hold = new SourceHold(source as never, {

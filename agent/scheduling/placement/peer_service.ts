@@ -2,7 +2,7 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { PeerService, PlaceRequest } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { SpawnEventSchema } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
-import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { SignedCalls } from "../../trust/beacon/signed_calls.ts";
 import type { CoreDriver } from "../../cluster/state/core_driver.ts";
 import type { Images } from "../../storage/images/images.ts";
@@ -91,10 +91,8 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
     async fetchRequest({ id }) {
       const workload = manager.list().find((each) => each.id === id);
       if (workload === undefined) {
-        throw new RuntimeError(
-          "not-found",
-          `Cannot find the configuration of workload "${id.slice(0, 40)}" on this node`,
-        );
+        const action = `find the configuration of workload "${id.slice(0, 40)}"`;
+        throw cannot(action, "not-found", "it is not on this node");
       }
       return { request: await options.currentRequest(workload) };
     },

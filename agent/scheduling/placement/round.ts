@@ -161,7 +161,7 @@ export class Round {
       const known = { least: options.counts?.least, waiting: options.spread?.waiting, answered };
       this.#ranking = new OfferRanking({ ...ranking, ...known, request: this.#question });
     } catch (error) {
-      throw wrapError(error, "invalid");
+      throw wrapError(error, "invalid", { isWhole: true });
     }
   }
 

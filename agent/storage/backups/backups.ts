@@ -12,7 +12,7 @@ import { volumeNames } from "../../spec/mounts.ts";
 import { isReplaced } from "../volumes/core/epochs.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
-import type { Workload } from "../../workloads/workload.ts";
+import type { Workload, WorkloadBackup } from "../../workloads/workload.ts";
 import type { BackupPlace, BackupRecords } from "./backup_records.ts";
 import { BackupRuns, type BackupRunsOptions, type CompletedBackup } from "./backup_run.ts";
 import { earlierOverrun, PauseTooLong } from "./directory_backup.ts";
@@ -120,8 +120,9 @@ export class Backups implements AsyncDisposable {
     if (workload === undefined) {
       return await this.lead({ volumes: [{ name, nodeId }], isWhole: false }, { signal });
     }
-    return await this.lead(scopesOf(workload).group, { signal }).catch((error) => {
-      if (!signal.aborted) manager.backedUp(workload.id, failureOf(error));
+    const { group } = scopesOf(workload);
+    return await this.lead(group, { signal }).catch((error) => {
+      if (!signal.aborted) manager.backedUp(workload.id, failureOf(error, group.volumes));
       throw error;
     });
   }
@@ -187,7 +188,8 @@ export class Backups implements AsyncDisposable {
       if (error instanceof PauseTooLong) {
         // Show this backup failure in the status of the volume's workloads, even if a user started the
         // backup, because their periodic backups will fail in the same way.
-        for (const { id } of manager.usersOf(error.volume)) manager.backedUp(id, failureOf(error));
+        const failure = failureOf(error, [{ name: error.volume }]);
+        for (const { id } of manager.usersOf(error.volume)) manager.backedUp(id, failure);
       }
       throw error;
     }).finally(() => this.#parts.delete(part));
@@ -360,7 +362,8 @@ export class Backups implements AsyncDisposable {
     if (this.#schedule.has(id)) return;
     isUrgent ||= this.#urgentOf(workload).length > 0;
     this.#schedule.start(scheduled, { newestMs, isUrgent, nowMs: nowMs() });
-    manager.backedUp(id, { atMs: newestMs && Math.min(newestMs, nowMs()), ...failureOf(overrun ?? "") });
+    const failure = failureOf(overrun ?? "", overrun ? [{ name: overrun.volume }] : []);
+    manager.backedUp(id, { atMs: newestMs && Math.min(newestMs, nowMs()), ...failure });
   }
 
   async #backUpDue(scheduled: ScheduledWorkload): Promise<void> {
@@ -376,7 +379,7 @@ export class Backups implements AsyncDisposable {
       // Do not report the failure if the workload is leaving. After a move, its new node backs it up.
       if (!ok && !this.#closing.signal.aborted && workload.phase !== "stopping") {
         log.warn("cannot back up a workload", { id, reason: reasonOf(error) });
-        manager.backedUp(id, failureOf(error));
+        manager.backedUp(id, failureOf(error, this.#options.scopesOf(workload).group.volumes));
       }
     }
     this.#schedule.done(scheduled, { ok, beganMs, nowMs: nowMs() });
@@ -430,11 +433,15 @@ export class Backups implements AsyncDisposable {
  */
 class Superseded extends Error {}
 
-/** Returns the status of a workload's backups after this error. */
-function failureOf(error: unknown): { problem: string; reasonOffset: number; nodes: string[] } {
+/** Returns the status of a workload's backups after an error. Its reason stands alone if one of `volumes` has failed. */
+function failureOf(error: unknown, volumes: readonly { name: string }[]): WorkloadBackup {
   const problem = reasonOf(error);
-  const reasonOffset = Math.max(0, problem.lastIndexOf(bareReason(error)));
-  return { problem, reasonOffset, nodes: nodesOf(error) };
+  const lengths = volumes.map(({ name }) => bareReason(error, `back up volume "${name}"`).length);
+  return {
+    problem,
+    reasonOffset: problem.length - Math.min(problem.length, ...lengths),
+    nodes: nodesOf(error),
+  };
 }
 
 /** A workload with periodic backups. */

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { BackupCatalogSchema } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { isReplaced, NO_REWIND, rewind } from "../volumes/core/epochs.ts";
@@ -32,11 +32,9 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
   const write = (nodeId: string) => {
     return full.has(nodeId)
       ? Promise.reject(
-        new RuntimeError(
-          "exhausted",
-          `Cannot store a file on ${nodeId}: the disk of the node is nearly full`,
-          { tag: "backup-disk-full" },
-        ),
+        cannot(`store a file on ${nodeId}`, "exhausted", "the disk of the node is nearly full", {
+          tag: "backup-disk-full",
+        }),
       )
       : Promise.resolve();
   };

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { untilAborted } from "../../../runtime/lib/async.ts";
 import { until } from "../../../tests/support/until.ts";
@@ -208,7 +208,7 @@ Deno.test("a restore changes nothing if a primary cannot take part", async (t) =
       await using at = await scene();
       at.hooks.on = (nodeId, step) => {
         if (nodeId === "n2" && step === wanted) {
-          throw new RuntimeError("precondition", "Cannot go on: it refuses");
+          throw cannot("go on", "precondition", "it refuses");
         }
       };
       await assert.rejects(at.restore(), /: Cannot go on: it refuses$/);

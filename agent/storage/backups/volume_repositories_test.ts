@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { type Backup, BackupCatalogSchema, BackupSchema } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
 import type { RepositoryFiles } from "./repository.ts";
@@ -23,7 +23,7 @@ Deno.test("a node loses its backups to another one only if its disk is full", as
     const full = new RepositoryStore(dir, { reserve: 1 });
     let files: Pick<RepositoryFiles, "list" | "write"> = {
       list: async function* () {},
-      write: () => Promise.reject(new RuntimeError("exhausted", "Cannot reach node: too many calls")),
+      write: () => Promise.reject(cannot("reach node", "exhausted", "too many calls")),
     };
     const repositories = new VolumeRepositories(fake<VolumeRepositoriesOptions>({
       nodeId: "n1",

@@ -1,5 +1,5 @@
 import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
-import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { type RuntimeError, wrapError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { TAG } from "../../cluster/core/tags.ts";
 import { tagOf } from "../../../runtime/lib/error_tags.ts";
@@ -25,7 +25,7 @@ export interface ImagePlatformsOptions {
 }
 
 interface Result {
-  refusal?: string;
+  refusal?: RuntimeError;
   /** Monotonic time at which the cached result expires, in milliseconds. */
   untilMs: number;
   /**
@@ -57,7 +57,7 @@ export class ImagePlatforms {
     if (this.#results.size > MAX_RESULTS) this.#results.delete(this.#results.keys().next().value!);
     if (performance.now() >= result.untilMs) result.ready = briefly(this.#lookUp(image, result));
     await result.ready;
-    if (result.refusal !== undefined) throw new RuntimeError("precondition", result.refusal);
+    if (result.refusal !== undefined) throw result.refusal;
   }
 
   async #lookUp(image: { imageRef: string; imageDigest: string }, result: Result): Promise<void> {
@@ -75,7 +75,7 @@ export class ImagePlatforms {
       // node has. Without a digest, only a platform mismatch does, because the image may just not be built
       // yet.
       result.refusal = digest !== undefined || tagOf(error) === "other-platform"
-        ? reasonOf(error)
+        ? wrapError(error, "precondition", { cause: undefined })
         : undefined;
       isFinal &&= tagOf(error) === "other-platform";
     }

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Image } from "../../../runtime/image/mod.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { ImageRecords, MAX_LOADED_IMAGES } from "./image_records.ts";
@@ -23,7 +23,7 @@ async function scene(registry: { digest?: string } = {}, users: readonly string[
     const images: Images = {
       load: () => Promise.resolve([image("loaded")]),
       pull: async (_name, { digest = registry.digest }) => {
-        if (digest === undefined) throw new RuntimeError("not-found", "Cannot pull image: not found");
+        if (digest === undefined) throw cannot("pull image", "not-found", "not found");
         return await Promise.resolve(image(digest));
       },
       remove: async () => {

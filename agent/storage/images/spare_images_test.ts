@@ -5,7 +5,7 @@ import {
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { EnsureOptions } from "../../../runtime/image/mod.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { FEATURE_LEVEL, TAG } from "../../cluster/core/tags.ts";
@@ -110,7 +110,7 @@ Deno.test("one other node keeps a pulled image, and another one replaces a faile
 Deno.test("the next node takes the spare of an image if the first has no room", async () => {
   const [first] = await (await scene(8, [PULLED])).after(0);
   const { state, after } = await scene(8, [PULLED]);
-  state.errors.set(first.split(" ")[0], new RuntimeError("exhausted", "Cannot pull: the disk is full"));
+  state.errors.set(first.split(" ")[0], cannot("pull", "exhausted", "the disk is full"));
   assert.deepEqual(await after(0), [first]);
   const keepers = (await after(SPARE_TURN_MS)).filter((line) => line !== first);
   assert.equal(keepers.length, 1);

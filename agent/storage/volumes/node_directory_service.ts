@@ -48,7 +48,9 @@ function requireRoot(context: HandlerContext): void {
 }
 
 function copyError({ path, volume }: { path?: string; volume: string }, cause: unknown): RuntimeError {
-  const reason = cause instanceof RuntimeError && cause.field === undefined ? cause.reason : reasonOf(cause);
+  // The action of an error stays if it names a field or another node.
+  const isBare = cause instanceof RuntimeError && cause.field === undefined && cause.nodes === undefined;
+  const reason = isBare ? cause.reason : reasonOf(cause);
   const subject = path === undefined ? "the changes" : `"${path.slice(0, 512)}"`;
   const action = `copy ${subject} to volume "${volume.slice(0, 128)}"`;
   return cannot(action, "precondition", reason, { cause });

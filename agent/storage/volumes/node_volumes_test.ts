@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { ContainerMount } from "../../../runtime/engine.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { request, startManager } from "../../workloads/testing.ts";
 import { volumeScene as scene } from "./testing.ts";
@@ -81,7 +81,7 @@ Deno.test("a failed start keeps a new volume that another service of the applica
   const web = spawn("web");
   await pulling.promise;
   await spawn("db");
-  missing.reject(new RuntimeError("not-found", "Cannot pull image: the registry has no such image"));
+  missing.reject(cannot("pull image", "not-found", "the registry has no such image"));
   await assert.rejects(web, /no such image/);
   assert.deepEqual((await volumes.list()).map(({ name }) => name), ["pg"]);
 });

@@ -2,7 +2,7 @@ import { create, type DescMessage, fromBinary, toBinary } from "@bufbuild/protob
 import type { ServiceImpl } from "@connectrpc/connect";
 import { RegisterService } from "../../../proto/gen/hypercore/v1/register_pb.ts";
 import type { Deadlines, Fence } from "../../../runtime/container/fence.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
@@ -89,7 +89,7 @@ export async function volumeScene() {
           if (silent.has(to)) await new Promise(() => {});
           if (!reaches(from, to)) {
             lostCalls.push(method);
-            throw new RuntimeError("unavailable", `Cannot reach ${to}`);
+            throw cannot(`reach ${to}`, "unavailable", "connection refused");
           }
           calls.push(`${from} ${"isRecovery" in request ? "recover" : method} ${to}`);
           const context = { values: { get: () => ({ nodeId: from }) } };

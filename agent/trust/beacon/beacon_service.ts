@@ -101,7 +101,7 @@ export function identityService(
         await identity.rotate(Date.now());
         options.onRotated();
       } catch (error) {
-        throw wrapError(error, "failed");
+        throw wrapError(error, "failed", { isWhole: true });
       }
       return message();
     },

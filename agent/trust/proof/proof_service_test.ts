@@ -24,7 +24,7 @@ function serve(lines: string[], hold: () => Promise<void> = () => Promise.resolv
   });
   const get = (id: string): Workload => {
     if (id === "web") return { id: stopped } as Workload;
-    throw new RuntimeError("not-found", `Cannot find workload "${id}"`);
+    throw new RuntimeError("not-found", `Cannot find workload "${id}"`, { isWhole: true });
   };
   const service = proofService({
     recorder,

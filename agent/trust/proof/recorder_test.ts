@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { canonicalJson } from "../../../runtime/lib/json.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { MemoryEngine } from "../../../runtime/testing/memory_engine.ts";
@@ -60,7 +60,7 @@ async function startRecorder(
               await slow.events;
               yield event;
             }
-            if (!signal.aborted) throw new RuntimeError("exhausted", "Cannot follow the events: too slow");
+            if (!signal.aborted) throw cannot("follow the events", "exhausted", "too slow");
           },
         },
         engine,
@@ -271,7 +271,7 @@ Deno.test("missing measurements never decrease cumulative values", () =>
     const { id } = await node.manager.spawn(request());
     await node.quiet();
     await node.pass(INTERVAL_MS);
-    node.engine.failNext("metrics", new RuntimeError("timeout", "Cannot call: no answer"));
+    node.engine.failNext("metrics", cannot("call", "timeout", "no answer"));
     await node.pass(INTERVAL_MS);
     node.engine.use(id, { cpuUs: 5, memoryPeakBytes: undefined, memoryBytes: 7 });
     await node.pass(INTERVAL_MS);

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { HELD_LABELS } from "../labels.ts";
 import { drain, request, settle, startManager } from "../testing.ts";
 import { msUntilSleep, SLEEPING_BYTES } from "./sleep_plan.ts";
@@ -278,7 +278,7 @@ Deno.test("a workload wakes without its prepared process too, also after a reboo
   await using test = await withWorkload();
   const { engine, clock, proxy, workload: { id } } = test;
   await test.pass(SLEEP_AFTER_MS);
-  engine.failNext("start", new RuntimeError("failed", "Cannot start it: the shim is gone"));
+  engine.failNext("start", cannot("start it", "failed", "the shim is gone"));
   proxy.sleeping.held.get(ADDRESS)!();
   await settle();
   assert.equal((await engine.get(id)).status, "running");
@@ -301,7 +301,7 @@ Deno.test("a workload whose next start cannot be prepared does not start on a fu
   await test.pass(SLEEP_AFTER_MS);
   await manager.spawn(request({ cores: 1, ports: { 81: 80 } }));
   await engine.end(id, { graceMs: 0 }); // as after a reboot
-  engine.failNext("prepare", new RuntimeError("failed", "Cannot prepare it: the disk is full"));
+  engine.failNext("prepare", cannot("prepare it", "failed", "the disk is full"));
   const next = await startManager({ engine, clock });
   await using manager2 = next.manager;
   await settle();
@@ -319,7 +319,7 @@ Deno.test("a workload that cannot fall asleep does not start again on a full nod
     engine.end = end;
     await end.apply(engine, args);
     await manager.spawn(request({ cores: 1, ports: { 81: 80 } }));
-    throw new RuntimeError("timeout", "Cannot end it: containerd does not answer");
+    throw cannot("end it", "timeout", "containerd does not answer");
   };
   await test.pass(SLEEP_AFTER_MS);
   assert.deepEqual([workload.phase, manager.usage.milliCpus], ["sleeping", 1000]);
@@ -328,7 +328,7 @@ Deno.test("a workload that cannot fall asleep does not start again on a full nod
 Deno.test("a sleeping workload can be adopted, restarted and stopped, and a failed stop is undone", async () => {
   await using test = await withWorkload();
   const { engine, clock, workload: { id } } = test;
-  engine.failNext("end", new RuntimeError("failed", "Cannot end it: it survives"));
+  engine.failNext("end", cannot("end it", "failed", "it survives"));
   await test.pass(SLEEP_AFTER_MS);
   assert.equal(test.workload.phase, "running");
   await test.pass(SLEEP_AFTER_MS);

@@ -3,6 +3,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { parseMount, parseVolume } from "../../parse/mounts.ts";
 import { serveFakeApi } from "../../testing/fake_api.ts";
 import { runCli } from "../../testing/run_cli.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 Deno.test("mounts are written as in Docker", () => {
   const none = { readOnly: false, sizeBytes: 0n };
@@ -136,7 +137,7 @@ Deno.test("a volume is written to standard output and read from standard input",
       async *export({ name }) {
         yield await Promise.resolve({ data: archive });
         if (name === "cut") {
-          throw new ConnectError("Cannot export it: files changed", Code.FailedPrecondition);
+          throw cannot("export it", "precondition", "files changed");
         }
       },
       async import(requests) {

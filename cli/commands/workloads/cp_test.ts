@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
-import { ConnectError } from "@connectrpc/connect";
 import { makeWritable } from "../../file_transfer/local_target.ts";
 import { against } from "../../testing/against.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 
 Deno.test("cp writes to the target of a link, and replaces no device", async () => {
   const dir = await Deno.makeTempDir();
@@ -91,7 +91,7 @@ Deno.test("a copy from a backup that breaks off fails, and leaves no local file"
   const backupFiles = {
     async *read() {
       yield* [{ backup: {} }, { data: stdout.subarray(0, 30_000) }];
-      throw new ConnectError("Cannot read it: a file is lost");
+      throw cannot("read it", "failed", "a file is lost");
     },
   };
   const files = {

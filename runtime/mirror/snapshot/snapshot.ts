@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { Mutex } from "async-mutex";
 import { AbortScope, sleep, untilAborted } from "../../lib/async.ts";
-import { isDiskFull, reasonOf, RuntimeError } from "../../lib/errors.ts";
+import { isDiskFull, reasonOf, RuntimeError, wrapError } from "../../lib/errors.ts";
 import { removeAll } from "../../lib/files.ts";
 import type { CopyContext } from "../context.ts";
 import type { Snapshot } from "../contract.ts";
@@ -143,7 +143,7 @@ export class QemuSnapshot implements Snapshot {
   async #fail(cause: unknown): Promise<void> {
     const isFull = isDiskFull(reasonOf(cause)) || await this.#disk.hasFilledDisk();
     this.#ended.abort(
-      new RuntimeError(isFull ? "exhausted" : "unavailable", isFull ? DISK_FULL : reasonOf(cause), { cause }),
+      isFull ? new RuntimeError("exhausted", DISK_FULL, { cause }) : wrapError(cause, "unavailable"),
     );
   }
 

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../lib/errors.ts";
+import { cannot, type RuntimeError } from "../../lib/errors.ts";
 import {
   BLOCK_BYTES,
   type BlockRange,
@@ -134,5 +134,5 @@ export class MemoryMirror implements Mirror {
 }
 
 function refusal(code: RuntimeError["code"], reason: string): RuntimeError {
-  return new RuntimeError(code, `Cannot mirror to this copy: ${reason}`);
+  return cannot("mirror to this copy", code, reason);
 }

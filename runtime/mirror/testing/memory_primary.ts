@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { rmSync } from "node:fs";
 import { allDone, sleep, untilAborted } from "../../lib/async.ts";
-import { RuntimeError } from "../../lib/errors.ts";
+import { cannot, RuntimeError } from "../../lib/errors.ts";
 import { Semaphore } from "../../lib/locks.ts";
 import {
   type DataMode,
@@ -453,5 +453,5 @@ export class MemoryPrimary implements Primary {
 }
 
 function refusal(reason: string, code: RuntimeError["code"] = "precondition"): RuntimeError {
-  return new RuntimeError(code, `Cannot use a copy in memory: ${reason}`);
+  return cannot("use a copy in memory", code, reason);
 }

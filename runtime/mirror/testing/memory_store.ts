@@ -1,5 +1,5 @@
 import { existsSync, readFileSync } from "node:fs";
-import { RuntimeError } from "../../lib/errors.ts";
+import { cannot } from "../../lib/errors.ts";
 import { exists, writeAtomically } from "../../lib/files.ts";
 import { checkedId } from "../context.ts";
 import type { BlockCopy, BlockStore, CopyUsage } from "../contract.ts";
@@ -121,7 +121,7 @@ export class MemoryCopy implements BlockCopy {
     if (!this.#images.has(this.#key) && existsSync(this.path)) this.#key = readFileSync(this.path, "utf8");
     const image = this.#images.get(this.#key);
     if (image !== undefined) return image;
-    throw new RuntimeError("not-found", `Cannot use "${this.path}": it does not exist`);
+    throw cannot(`use "${this.path}"`, "not-found", "it does not exist");
   }
 
   set image(image: MemoryImage) {
@@ -130,7 +130,7 @@ export class MemoryCopy implements BlockCopy {
 
   async create({ sizeBytes }: { sizeBytes: number }): Promise<void> {
     if (await exists(this.path)) {
-      throw new RuntimeError("already-exists", `Cannot create "${this.path}": it exists already`);
+      throw cannot(`create "${this.path}"`, "already-exists", "it exists already");
     }
     // Keep the previous simulated disk image under another key. Its file may have been renamed rather than
     // deleted, to preserve data that differs from the other copies.

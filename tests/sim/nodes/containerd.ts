@@ -1,7 +1,7 @@
 import type { RuntimeProcesses } from "../../../runtime/container/runtime_processes.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { Containers } from "./containers.ts";
 import type { Host } from "./os/host.ts";
 import { record } from "./timeline.ts";
@@ -62,7 +62,7 @@ export class Containerd implements RuntimeProcesses {
     if (this.delayMs > 0) await sleep(this.delayMs);
     for (let waitedMs = 0; this.hangs; waitedMs += POLL_MS) {
       if (waitedMs >= TIMEOUT_MS) {
-        throw new RuntimeError("timeout", `Cannot ${call}: containerd does not answer`);
+        throw cannot(call, "timeout", "containerd does not answer");
       }
       await sleep(POLL_MS);
     }

@@ -6,7 +6,7 @@ import type {
   RestartOptions,
 } from "../../../runtime/engine.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { MemoryEngine, withoutShell } from "../../../runtime/testing/memory_engine.ts";
 import type { Host } from "./os/host.ts";
 import { between } from "./os/random.ts";
@@ -101,7 +101,7 @@ export class Containers extends MemoryEngine {
   #checkStart(id: string): void {
     if (!this.failsStarts) return;
     this.failedStarts++;
-    throw new RuntimeError("failed", `Cannot start container "${id}": the kernel lacks one of its sysctls`);
+    throw cannot(`start container "${id}"`, "failed", "the kernel lacks one of its sysctls");
   }
 
   #launch(info: ContainerInfo): ContainerInfo {

@@ -14,6 +14,7 @@ import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { whenUnused } from "../../volumes/when_unused.ts";
 import type { ReturningProject } from "./returning_project.ts";
+import { formOf } from "../../../../runtime/lib/error_tags.ts";
 
 type Copying = Pick<ReturningProject, "known" | "root" | "api" | "io"> & {
   application: string;
@@ -176,7 +177,8 @@ async function* archiveOf(
   } catch (cause) {
     // Throw a `RuntimeError`, because any other error class would be masked by tar's complaint about the
     // truncated archive.
-    const reason = `${ConnectError.from(cause).rawMessage}; run this command again`;
-    throw new RuntimeError("failed", reason, { cause });
+    const failure = ConnectError.from(cause);
+    const isWhole = formOf(failure) === "whole";
+    throw new RuntimeError("failed", `${failure.rawMessage}; run this command again`, { isWhole, cause });
   }
 }
