@@ -3,7 +3,7 @@
  * them back to disk.
  */
 
-import { relative, resolve } from "node:path";
+import { isAbsolute, relative, resolve } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import { MAX_PROJECT_BYTES } from "../../agent/apps/core/limits.ts";
 import { overlaps } from "../../agent/spec/directories.ts";
@@ -50,12 +50,13 @@ export function storedProject(input: ComposeInput, parts: Parts): Project {
       ...flags("--env-file", paths(input.envFiles)),
       ...flags("--profile", profiles?.map((each) => each.trim()).filter(Boolean) ?? []),
     ],
-    missing: [
-      ...new Set(builds.map((build) => `the build context ${pathIn(folder, build.arguments.at(-1)!)}`)),
-      ...reaches.all.filter(({ kind }) => kind === "variable")
-        .map(({ name }) => `the variable ${name} of the shell`),
-    ],
   });
+  for (const path of builds.map((build) => pathIn(folder, build.arguments.at(-1)!))) {
+    addMissing(project, `the build context ${path}`, path);
+  }
+  for (const { kind, name } of reaches.all) {
+    if (kind === "variable") addMissing(project, `the variable ${name} of the shell`);
+  }
   addReadFiles(project, reaches.readFiles);
   addMounts(project, parts);
   return project;
@@ -67,9 +68,10 @@ function addReadFiles(project: Project, files: ReadonlyMap<string, ReadFile>): v
     const [absolute, { data, stat, access }] of [...files].sort((a, b) => a[1].data.length - b[1].data.length)
   ) {
     const path = pathIn(project.folder, absolute);
-    if (!stat.isFile) project.missing.push(`${path}, which was a pipe`);
-    else if ((bytes += data.length) > MAX_DATA_BYTES) project.missing.push(`${path}, which is too large`);
-    else project.files.push(create(ProjectFileSchema, { path, data, mode: stat.mode! & 0o777, ...access }));
+    if (!stat.isFile) addMissing(project, `${path}, which was a pipe`, path);
+    else if ((bytes += data.length) > MAX_DATA_BYTES) {
+      addMissing(project, `${path}, which is too large`, path);
+    } else project.files.push(create(ProjectFileSchema, { path, data, mode: stat.mode! & 0o777, ...access }));
   }
 }
 
@@ -89,11 +91,16 @@ function addMounts(project: Project, { services, localMounts }: Parts): void {
     const path = pathIn(project.folder, absolute);
     const whole = all.find(({ isCovered }) => !isCovered);
     if (mounts.some((each) => each.isData && overlaps(each.path, absolute))) project.dataFolders.push(path);
-    else if (whole === undefined) project.missing.push(`${path}, which is in a volume`);
+    else if (whole === undefined) addMissing(project, `${path}, which is in a volume`, path);
     else {project.files.push(
         create(ProjectFileSchema, { path, service: whole.service, target: whole.target }),
       );}
   }
+}
+
+function addMissing(project: Project, text: string, path?: string): void {
+  if (!project.missing.includes(text)) project.missing.push(text);
+  project.isMissingInside[text] = path !== undefined && !isAbsolute(path);
 }
 
 function pathIn(directory: string, path: string): string {

@@ -418,6 +418,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.Project.arguments": "The command-line flags that select the project's Compose files and profiles, with paths as in `files`.",
   "hypercore.v1.Project.missing": "Descriptions of the things that deploying the project needs but that are not stored with it, such as \"the\nvariable TAG of the shell\".",
   "hypercore.v1.Project.data_folders": "Paths of the directories to which services write.",
+  "hypercore.v1.Project.is_missing_inside": "For each entry of `missing`: whether the thing lies inside the project's directory. Version 0.5.0 does not\nstore this.",
   "hypercore.v1.ProjectFile.path": "Path relative to the project's directory; absolute if the file is outside that directory.",
   "hypercore.v1.ProjectFile.data": "The file's content, or a tar archive for a directory. If a service mounts the file, the content is stored\nwith that mount instead. GetProject then fills in this field from there, unless the mount's data is in a\nvolume.",
   "hypercore.v1.ProjectFile.uid": "Owner of the file. Set only if the owner is visible to services.",

@@ -54,7 +54,8 @@ export function projectWithOrphans(
   const [project, lack] = isFurther
     ? [earlier!, `the Compose file ${file}`]
     : [given, `the Compose file of ${orphans.join(", ")}`];
-  return { ...project, missing: [...new Set([...project.missing, lack])] };
+  const isMissingInside = { ...project.isMissingInside, [lack]: !isFurther || !file.startsWith("/") };
+  return { ...project, missing: [...new Set([...project.missing, lack])], isMissingInside };
 }
 
 /**

@@ -113,7 +113,10 @@ export function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       // The project's files are stored with a deployment. A token with a limited scope may send any values in
       // these fields, because only the command `checkout` reads them, and that command treats them as
       // untrusted.
-      rules(ProjectSchema, { files: "nested", ...all("free", "folder arguments missing dataFolders") }),
+      rules(ProjectSchema, {
+        files: "nested",
+        ...all("free", "folder arguments missing isMissingInside dataFolders"),
+      }),
       rules(ProjectFileSchema, all("free", "path data isDirectory mode uid gid service target")),
       rules(DependencySchema, all("free", "service condition restart optional")),
       rules(ContentSchema, all("free", "digest data")),

@@ -105,15 +105,17 @@ function volumeLines(applications: readonly AppState[]): string[] {
       { prefix: "volume " },
     )
   );
-  const copies = new Map(
-    applications.flatMap(({ services }) => services).flatMap(({ copies }) => Object.entries(copies)),
-  );
-  const sorted = (states: string) => states.split(", ").sort().join(", ");
+  const services = applications.flatMap(({ services }) => services);
+  const copies = new Map(services.flatMap(({ copies }) => Object.entries(copies)));
+  const states = services.flatMap(({ copyStates }) => copyStates);
+  // An agent of 0.5.0 sends only the text.
+  const sorted = ([volume, text]: [string, string]) =>
+    [...new Set(states.filter((each) => each.volume === volume).map(({ node, state }) => `${node} ${state}`))]
+      .sort().join(", ") || text;
   return restores.concat(
-    groupSimilar([...copies], ([, states]) => sorted(states)).map((same) => {
-      const [[volume, states]] = same;
-      if (same.length === 1) return `copies of volume ${volume}: ${states}`;
-      return `copies of ${same.length} volumes (${someOf(same.map(([name]) => name))}): ${sorted(states)}`;
+    groupSimilar([...copies], sorted).map((same) => {
+      if (same.length === 1) return `copies of volume ${same[0][0]}: ${same[0][1]}`;
+      return `copies of ${same.length} volumes (${someOf(same.map(([name]) => name))}): ${sorted(same[0])}`;
     }),
   );
 }

@@ -196,8 +196,9 @@ export function withoutLiveFiles(project: Project, { folder, record, isCovered }
     )
   );
   // If the whole project directory is a managed directory, its volume supplies all files with relative paths.
-  // In that case, report only variables and absolute paths as missing.
-  const missing = project.missing.filter((text) => !isCovered || /^the variable |(^| )\//.test(text));
+  // In that case, report only variables and absolute paths as missing. Version 0.5.0 has stored only the texts.
+  const isInside = (text: string) => project.isMissingInside[text] ?? !/^the variable |(^| )\//.test(text);
+  const missing = project.missing.filter((text) => !isCovered || !isInside(text));
   return { ...project, files, missing, dataFolders: [] };
 }
 

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/project.proto.
  */
 export const file_hypercore_v1_project: GenFile = /*@__PURE__*/
-  fileDesc("ChpoeXBlcmNvcmUvdjEvcHJvamVjdC5wcm90bxIMaHlwZXJjb3JlLnYxIn0KB1Byb2plY3QSDgoGZm9sZGVyGAEgASgJEigKBWZpbGVzGAIgAygLMhkuaHlwZXJjb3JlLnYxLlByb2plY3RGaWxlEhEKCWFyZ3VtZW50cxgDIAMoCRIPCgdtaXNzaW5nGAQgAygJEhQKDGRhdGFfZm9sZGVycxgFIAMoCSKjAQoLUHJvamVjdEZpbGUSDAoEcGF0aBgBIAEoCRIRCgRkYXRhGAIgASgMSACIAQESFAoMaXNfZGlyZWN0b3J5GAMgASgIEgwKBG1vZGUYBCABKA0SEAoDdWlkGAUgASgNSAGIAQESCwoDZ2lkGAYgASgNEg8KB3NlcnZpY2UYByABKAkSDgoGdGFyZ2V0GAggASgJQgcKBV9kYXRhQgYKBF91aWQiYQoLUHJvamVjdEhvbWUSDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEg4KBmZvbGRlchgDIAEoCRIPCgdmaWxlX2lkGAQgASgJEhIKCnJlYWRfcGF0aHMYBSADKAkiPQoRR2V0UHJvamVjdFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEwoLaG9tZV9mb2xkZXIYCiABKAkiXQoSR2V0UHJvamVjdFJlc3BvbnNlEiYKB3Byb2plY3QYASABKAsyFS5oeXBlcmNvcmUudjEuUHJvamVjdBIQCghyZXZpc2lvbhgCIAEoBBINCgVjYXVzZRgDIAEoCWIGcHJvdG8z");
+  fileDesc("ChpoeXBlcmNvcmUvdjEvcHJvamVjdC5wcm90bxIMaHlwZXJjb3JlLnYxIvwBCgdQcm9qZWN0Eg4KBmZvbGRlchgBIAEoCRIoCgVmaWxlcxgCIAMoCzIZLmh5cGVyY29yZS52MS5Qcm9qZWN0RmlsZRIRCglhcmd1bWVudHMYAyADKAkSDwoHbWlzc2luZxgEIAMoCRIUCgxkYXRhX2ZvbGRlcnMYBSADKAkSRQoRaXNfbWlzc2luZ19pbnNpZGUYBiADKAsyKi5oeXBlcmNvcmUudjEuUHJvamVjdC5Jc01pc3NpbmdJbnNpZGVFbnRyeRo2ChRJc01pc3NpbmdJbnNpZGVFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAg6AjgBIqMBCgtQcm9qZWN0RmlsZRIMCgRwYXRoGAEgASgJEhEKBGRhdGEYAiABKAxIAIgBARIUCgxpc19kaXJlY3RvcnkYAyABKAgSDAoEbW9kZRgEIAEoDRIQCgN1aWQYBSABKA1IAYgBARILCgNnaWQYBiABKA0SDwoHc2VydmljZRgHIAEoCRIOCgZ0YXJnZXQYCCABKAlCBwoFX2RhdGFCBgoEX3VpZCJhCgtQcm9qZWN0SG9tZRIMCgRub2RlGAEgASgJEg8KB25vZGVfaWQYAiABKAkSDgoGZm9sZGVyGAMgASgJEg8KB2ZpbGVfaWQYBCABKAkSEgoKcmVhZF9wYXRocxgFIAMoCSI9ChFHZXRQcm9qZWN0UmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRITCgtob21lX2ZvbGRlchgKIAEoCSJdChJHZXRQcm9qZWN0UmVzcG9uc2USJgoHcHJvamVjdBgBIAEoCzIVLmh5cGVyY29yZS52MS5Qcm9qZWN0EhAKCHJldmlzaW9uGAIgASgEEg0KBWNhdXNlGAMgASgJYgZwcm90bzM");
 
 /**
  * The files from which a client has created an application. Nodes only store these files; see
@@ -52,6 +52,14 @@ export type Project = Message<"hypercore.v1.Project"> & {
    * @generated from field: repeated string data_folders = 5;
    */
   dataFolders: string[];
+
+  /**
+   * For each entry of `missing`: whether the thing lies inside the project's directory. Version 0.5.0 does not
+   * store this.
+   *
+   * @generated from field: map<string, bool> is_missing_inside = 6;
+   */
+  isMissingInside: { [key: string]: boolean };
 };
 
 /**
