@@ -77,6 +77,13 @@ const CALLS: Row[] = [
     beside: docker({ run: EVENTS }),
   },
   { name: "check-json", run: "api LossService/Check", check: NAMES_PROJECT, beside: CHEAPEST_CALL },
+  // The control of the row above: checking one application needs no test network.
+  {
+    name: "check-app-json",
+    run: `api LossService/Check "{\\"application\\": \\"$SET\\"}"`,
+    check: NAMES_PROJECT,
+    beside: CHEAPEST_CALL,
+  },
   { name: "usage-json", run: "api UsageService/Get", check: NAMES_PROJECT, beside: CHEAPEST_CALL },
   {
     name: "proof-export-json",
