@@ -69,7 +69,7 @@ Deno.test("a revision keeps its image version although a late write has replaced
     );
   };
   await deploy("web:1");
-  const finished = records.get("app-rollout/shop")!.value;
+  const finished = records.get("app-rollout/shop")!.value!;
   exitCode = 1;
   const update = deploy("web:2");
   await until("the new replica exists", () => listed(n1).some(({ imageDigest }) => imageDigest === NEW));
