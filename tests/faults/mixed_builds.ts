@@ -3,12 +3,13 @@ import { runCommand } from "../../runtime/lib/command.ts";
 import { removeAll } from "../../runtime/lib/files.ts";
 
 const ROOT = fileURLToPath(new URL("../../", import.meta.url));
-/** The commit of release 0.4.0. */
-export const RELEASE_0_4_0 = "c2491d438db6322a201b30a96aac6701e917ab3d";
-/** The commit of release 0.5.0. */
-const RELEASE_0_5_0 = "03efb9ec1214189d8f3fa1a4ae6899e4cb111cff";
+/** The commit of each earlier release. */
+export const RELEASES = {
+  "0.4.0": "c2491d438db6322a201b30a96aac6701e917ab3d",
+  "0.5.0": "03efb9ec1214189d8f3fa1a4ae6899e4cb111cff",
+};
 /** The build from which nodes must be able to upgrade. After each release, name that release. */
-export const EARLIER_BUILD = RELEASE_0_5_0;
+export const EARLIER_BUILD = RELEASES["0.5.0"];
 const BUILD_TIMEOUT_MS = 15 * 60_000;
 
 /** Bundles of an earlier commit and of the working tree, and which of them each node runs. */

@@ -4,15 +4,14 @@ import { versionInfo } from "../../../cli/version.ts";
 import { fakeSystemd } from "../../e2e/support/fake_systemd.ts";
 import type { LiveAgent, Outcome } from "../../e2e/support/live_agent.ts";
 import type { LiveCluster } from "../../e2e/support/live_cluster.ts";
-import { MixedBuilds, RELEASE_0_4_0 } from "../../faults/mixed_builds.ts";
+import { MixedBuilds, RELEASES } from "../../faults/mixed_builds.ts";
 import { TestDocker } from "../../support/docker.ts";
 import { DEADLINE_MS } from "../../support/until.ts";
 import { CPU, InstalledNodes } from "./installed_nodes.ts";
 
 export const FLOATING_ADDRESS = "10.77.0.100";
-/** The two builds: release 0.4.0, and the working tree. */
-export const VERSIONS = { old: "0.4.0", new: versionInfo().version };
-export type Build = keyof typeof VERSIONS;
+/** The two builds: an earlier release, and the working tree. */
+export type Build = "old" | "new";
 
 /** The long wait before a failback leaves the services where the test has put them. */
 const FLAGS = ["--profile", "lan", "--floating-address", FLOATING_ADDRESS, "--failback-after", "1h"];
@@ -31,30 +30,38 @@ export interface Shell {
   token?: string;
 }
 
-/**
- * Three installed nodes that begin with release 0.4.0, built from git's history. Each has its own /srv, and n1 has Docker.
- * n3 takes no mirrors, so a mirrored service always runs on n1 or n2.
- */
+export interface OldClusterOptions {
+  /** The release that the nodes begin with; 0.4.0 by default. */
+  from?: keyof typeof RELEASES;
+  /** Returns further flags of a node's agent. */
+  flagsOf?: (index: number) => string[];
+}
+
+/** Three installed nodes that begin with an earlier release, built from git's history. Each has its own /srv, and n1 has Docker. */
 export class OldCluster implements AsyncDisposable {
   private constructor(
     readonly nodes: InstalledNodes,
     readonly docker: TestDocker,
     /** The directory with the files of each release. */
     readonly releases: Record<Build, string>,
+    readonly versions: Record<Build, string>,
     private readonly systemStates: Map<LiveAgent, SetSystemState>,
     private readonly owned: AsyncDisposable,
   ) {}
 
-  static async start(): Promise<OldCluster> {
-    await using builds = await MixedBuilds.create({ from: RELEASE_0_4_0, isEarlier: [true, false] });
+  static async start(
+    { from = "0.4.0", flagsOf: furtherFlagsOf }: OldClusterOptions = {},
+  ): Promise<OldCluster> {
+    const versions = { old: from, new: versionInfo().version };
+    await using builds = await MixedBuilds.create({ from: RELEASES[from], isEarlier: [true, false] });
     await using owned = new AsyncDisposableStack();
     const systemds = owned.use(new AsyncDisposableStack());
-    const first = { version: VERSIONS.old, bundle: builds.bundleOf(0) };
-    const flagsOf = (index: number) => index === 2 ? [...FLAGS, "--tag", "copies=no"] : FLAGS;
+    const first = { version: versions.old, bundle: builds.bundleOf(0) };
+    const flagsOf = (index: number) => [...FLAGS, ...furtherFlagsOf?.(index) ?? []];
     const nodes = owned.use(await InstalledNodes.start({ first, flagsOf }));
     const releases = {
       old: await nodes.release({ name: "old", ...first }),
-      new: await nodes.release({ name: "new", version: VERSIONS.new, bundle: builds.bundleOf(1) }),
+      new: await nodes.release({ name: "new", version: versions.new, bundle: builds.bundleOf(1) }),
     };
     const systemStates = new Map<LiveAgent, SetSystemState>();
     for (const agent of nodes.cluster.agents) {
@@ -67,7 +74,7 @@ export class OldCluster implements AsyncDisposable {
     }
     await nodes.cluster.heal();
     const docker = owned.use(await TestDocker.start(nodes.cluster.agents[0].host));
-    return new OldCluster(nodes, docker, releases, systemStates, owned.move());
+    return new OldCluster(nodes, docker, releases, versions, systemStates, owned.move());
   }
 
   get cluster(): LiveCluster {
@@ -89,7 +96,7 @@ export class OldCluster implements AsyncDisposable {
       }),
       timeoutMs: 2 * DEADLINE_MS,
     });
-    console.log(`${on.name}, client ${VERSIONS[client]}$ ${script}\n${stdout}${stderr}`.trimEnd());
+    console.log(`${on.name}, client ${this.versions[client]}$ ${script}\n${stdout}${stderr}`.trimEnd());
     return { code, out: stdout, err: stderr };
   }
 
@@ -115,7 +122,7 @@ export class OldCluster implements AsyncDisposable {
     );
     assert.deepEqual(
       infos.map(({ text }) => JSON.parse(text).version),
-      builds.map((build) => VERSIONS[build]),
+      builds.map((build) => this.versions[build]),
     );
   }
 
