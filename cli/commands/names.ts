@@ -5,7 +5,6 @@ import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.
 import { apiError, connectApi } from "../client/mod.ts";
 import type { NameKind } from "./completion.ts";
 import { readContexts } from "../options/contexts.ts";
-import { exitCode } from "../exit.ts";
 import type { Io } from "../io.ts";
 import { workloadsJson } from "../output/json.ts";
 import type { ClientOptions } from "../options/mod.ts";
@@ -16,14 +15,13 @@ import { findProject, resolveNames } from "../current_project/mod.ts";
 const TIMEOUT_MS = 2_000;
 
 /** Runs `hypercore names KIND`. Prints the names that the completion scripts propose, one per line. */
-export async function names(kind: NameKind, options: ClientOptions, io: Io): Promise<number> {
+export async function names(kind: NameKind, options: ClientOptions, io: Io): Promise<void> {
   const found = kind === "contexts"
     ? Object.keys(readContexts(io).contexts)
     : kind === "services"
     ? (await findProject({ options, io }))?.services.values() ?? []
     : await namesOf(kind, options, io);
   await io.out([...new Set(found)].sort().map((name) => `${printable(name)}\n`).join(""));
-  return exitCode.ok;
 }
 
 async function namesOf(

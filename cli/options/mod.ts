@@ -8,7 +8,7 @@ import { Argument, type Command, InvalidArgumentError, Option } from "@commander
 import { isPin } from "../../agent/api/tls/key_pin.ts";
 import { formatHostPort } from "../../runtime/lib/hosts.ts";
 import { bareToken } from "../../runtime/lib/text_files/credentials.ts";
-import { type Finish, UsageError } from "../exit.ts";
+import { exitCode, type Finish, UsageError } from "../exit.ts";
 import type { Io } from "../io.ts";
 import { parseHostPort } from "../parse/host_port.ts";
 import { parseStopTimeout, parseWorkloadId } from "../parse/values.ts";
@@ -251,15 +251,15 @@ export function clientCommand(parent: Command, name: string) {
 
 /**
  * Creates the action of a command whose code is loaded only when the command runs. `load` returns the function
- * that takes the command's arguments, its options and `io`, and returns the exit code.
+ * that takes the command's arguments, its options and `io`, and returns the exit code, or nothing for success.
  */
 export function lazyAction<Values extends unknown[]>(
-  load: () => Promise<NoInfer<(...values: [...Values, Io]) => Promise<number>>>,
+  load: () => Promise<NoInfer<(...values: [...Values, Io]) => Promise<number | void>>>,
   { io, finish }: { io: Io; finish: Finish },
 ): (...values: [...Values, command: unknown]) => Promise<void> {
   return async (...values) => {
     const run = await load();
-    finish(await run(...values.slice(0, -1) as Values, io));
+    finish(await run(...values.slice(0, -1) as Values, io) ?? exitCode.ok);
   };
 }
 

@@ -1,14 +1,13 @@
 import { CertificateService } from "../../../proto/gen/hypercore/v1/certificate_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { fetchPreview, printPreview } from "../../client/previews.ts";
-import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printDone } from "../../output/done.ts";
 import { formatAge, formatTable, formatTime, printable } from "../../output/mod.ts";
 
 /** Runs `hypercore certificates`. Prints the domains of workloads and the state of their certificates. */
-export async function certificates(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
+export async function certificates(options: ClientOptions & { json?: true }, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const answer = await api.client(CertificateService).list({}).catch(api.failure("Cannot list certificates"));
   const domains = answer.domains.map((domain) => ({
@@ -32,11 +31,10 @@ export async function certificates(options: ClientOptions & { json?: true }, io:
     ]);
     await io.out(formatTable(["DOMAIN", "ISSUER", "EXPIRES", "STATUS"], rows));
   }
-  return exitCode.ok;
 }
 
 /** Runs `hypercore certificates renew DOMAIN`. Orders a new certificate immediately. */
-export async function certificatesRenew(domain: string, options: ClientOptions, io: Io): Promise<number> {
+export async function certificatesRenew(domain: string, options: ClientOptions, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const client = api.client(CertificateService);
   const action = `Cannot renew the certificate of "${domain}"`;
@@ -45,14 +43,13 @@ export async function certificatesRenew(domain: string, options: ClientOptions, 
   await client.renew({ name: domain }).catch(api.failure(action));
   await io.out(`${domain}\n`);
   await printDone(`Ordered a new certificate for ${domain}. "hypercore certificates" shows its status.`, io);
-  return exitCode.ok;
 }
 
 /** Runs `hypercore certificates replace-key`. Replaces the key of the cluster's account with the certificate authority. */
 export async function certificatesReplaceKey(
   options: ClientOptions & { json?: true },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const api = connectApi(options, io);
   const { account, refusal } = await api.client(CertificateService).replaceKey({})
     .catch(api.failure("Cannot replace the ACME account key"));
@@ -62,7 +59,6 @@ export async function certificatesReplaceKey(
       printable(refusal)
     }`;
   await io.out(`${options.json ? JSON.stringify({ account, refusal }) : text}\n`);
-  return exitCode.ok;
 }
 
 function expiry(ms: number): string {

@@ -3,7 +3,7 @@ import { type ApiToken, type TokenLimits, TokenService } from "../../../proto/ge
 import { countOf } from "../../../runtime/lib/wording/amounts.ts";
 import { formatBytes } from "../../../runtime/lib/wording/progress_text.ts";
 import { connectApi } from "../../client/mod.ts";
-import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { CommandError, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printDone } from "../../output/done.ts";
@@ -54,7 +54,7 @@ export async function tokenCreate(
     json?: true;
   },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const api = connectApi(options, io);
   const { role, scope, ttl, domain: domains, port: ports, image: images } = options;
   const rights = { domains, ports, images, managesData: options.data, limits: limitsOf(options) };
@@ -86,7 +86,6 @@ export async function tokenCreate(
   await io.out(options.json ? `${JSON.stringify({ name, token })}\n` : `${token}\n`);
   await warnOfUnconfirmed(unconfirmedNodes, io);
   await printDone(`Created the token "${name}". Save it now: it cannot be shown again.`, io, options);
-  return exitCode.ok;
 }
 
 /** Runs `hypercore token update NAME`, and prints the token's properties. */
@@ -94,7 +93,7 @@ export async function tokenUpdate(
   name: string,
   options: ClientOptions & RightOptions & { json?: true },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const { domain, port, image, data: managesData, cpus, memory, replicas } = options;
   if ([domain, port, image, managesData, cpus, memory, replicas].every((each) => each === undefined)) {
     const flags = "--domain, --port, --image, --data, --no-data, --cpus, --memory or --replicas";
@@ -110,11 +109,10 @@ export async function tokenUpdate(
   await io.out(options.json ? `${JSON.stringify(shown, null, 2)}\n` : formatAttributes(attributesOf(shown)));
   await warnOfUnconfirmed(unconfirmedNodes, io);
   await printDone(`Updated the token "${name}".`, io, options);
-  return exitCode.ok;
 }
 
 /** Runs `hypercore token show`, which says who the caller is. */
-export async function tokenShow(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
+export async function tokenShow(options: ClientOptions & { json?: true }, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const { token, limits, used } = await api.client(TokenService).show({})
     .catch(api.failure("Cannot show the token"));
@@ -124,11 +122,10 @@ export async function tokenShow(options: ClientOptions & { json?: true }, io: Io
       ? `${JSON.stringify(shown, null, 2)}\n`
       : formatAttributes([...attributesOf(shown), ["In use", amountsText(shown.used)]]),
   );
-  return exitCode.ok;
 }
 
 /** Runs `hypercore token list`. */
-export async function tokenList(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
+export async function tokenList(options: ClientOptions & { json?: true }, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const answer = await api.client(TokenService).list({}).catch(api.failure("Cannot list tokens"));
   const tokens = answer.tokens.map(described);
@@ -139,7 +136,6 @@ export async function tokenList(options: ClientOptions & { json?: true }, io: Io
       tokens.map((token) => Object.values(COLUMNS).map((text) => text(token))),
     ));
   }
-  return exitCode.ok;
 }
 
 /** Runs `hypercore token remove NAME`. */
@@ -147,7 +143,7 @@ export async function tokenRemove(
   name: string,
   options: ClientOptions & { json?: true },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const api = connectApi(options, io);
   const { unconfirmedNodes } = await api.client(TokenService).remove({ name }).catch(
     api.failure(`Cannot remove token "${name}"`),
@@ -155,11 +151,10 @@ export async function tokenRemove(
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
   await warnOfUnconfirmed(unconfirmedNodes, io);
   await printDone(`Removed the token "${name}".`, io, options);
-  return exitCode.ok;
 }
 
 /** Runs `hypercore token replace-key`. Replaces the key of the agents' API certificates, and prints the new public-key pin. */
-export async function replaceApiKey(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
+export async function replaceApiKey(options: ClientOptions & { json?: true }, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const { pin } = await api.client(TokenService).replaceKey({})
     .catch(api.failure("Cannot replace the key of the API's certificates"));
@@ -169,7 +164,6 @@ export async function replaceApiKey(options: ClientOptions & { json?: true }, io
     io,
     options,
   );
-  return exitCode.ok;
 }
 
 function limitsOf({ cpus, memory, replicas }: RightOptions) {

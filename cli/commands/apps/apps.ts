@@ -10,7 +10,7 @@ import { groupSimilar, mergeSentences, someOf } from "../../../runtime/lib/wordi
 import { readStatusSummary } from "../../client/answers.ts";
 import { readIncidents } from "../../client/incidents.ts";
 import { connectApi } from "../../client/mod.ts";
-import { CommandError, exitCode } from "../../exit.ts";
+import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatAge, formatLines, formatTable, formatTime, urlText } from "../../output/mod.ts";
@@ -27,7 +27,7 @@ export async function apps(
   application: string | undefined,
   options: ClientOptions & { json?: true },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const api = connectApi(options, io);
   const action = application === undefined ? "Cannot list applications" : `Cannot show "${application}"`;
   const { applications } = await api.client(AppService).list({ application }).catch(api.failure(action));
@@ -38,7 +38,7 @@ export async function apps(
     await io.out(
       options.json ? `${JSON.stringify(applications.map(appJson), null, 2)}\n` : overview(applications),
     );
-    return exitCode.ok;
+    return;
   }
   const [found] = applications;
   if (found === undefined) throw new CommandError(`${action}: there is no such application`);
@@ -54,7 +54,6 @@ export async function apps(
       : details(found, { operations, situation, nowMs: Date.now() }) +
         `\n${incidentsText(history, { name: application, nowMs: Date.now() })}`,
   );
-  return exitCode.ok;
 }
 
 function overview(applications: readonly AppState[]): string {

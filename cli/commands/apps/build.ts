@@ -1,7 +1,6 @@
 import { withDependencies } from "../../../agent/apps/core/releases.ts";
 import { connectApi } from "../../client/mod.ts";
 import type { ExternalAccess, ImageBuild } from "../../compose/types.ts";
-import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions, ConsentOptions } from "../../options/mod.ts";
@@ -30,7 +29,7 @@ interface BuildOptions extends ClientOptions, ConsentOptions {
  * Runs `hypercore build [SERVICE…]`. Builds images on this machine and sends them to the cluster. Running
  * services are not affected.
  */
-export async function buildServices(given: readonly string[], flags: BuildOptions, io: Io): Promise<number> {
+export async function buildServices(given: readonly string[], flags: BuildOptions, io: Io): Promise<void> {
   const options = { ...flags, pull: undefined };
   const project = await readProject({ ...options, services: given }, io);
   const { application } = project;
@@ -38,7 +37,7 @@ export async function buildServices(given: readonly string[], flags: BuildOption
   const names = flags.withDependencies ? withDependencies(application.services, named) : named;
   const images = selectServices(application, names).map(({ template }) => template!.imageRef);
   const builds = project.builds.filter(({ image }) => images.includes(image));
-  if (builds.length === 0) return exitCode.ok;
+  if (builds.length === 0) return;
   const api = connectApi(options, io);
   const action = `Cannot build the images of "${application.name}"`;
   const matters = ({ kind }: ExternalAccess) => BUILD_ACCESS_KINDS.includes(kind);
@@ -57,7 +56,6 @@ export async function buildServices(given: readonly string[], flags: BuildOption
   await build(complete, { api, action, application, interrupt, notes, options, io: { ...io, isQuiet } });
   const built = builds.map(({ image }) => image).join(", ");
   await printDone(`Built ${built}. The next "hypercore up" deploys the result.`, { ...io, isQuiet });
-  return exitCode.ok;
 }
 
 /**

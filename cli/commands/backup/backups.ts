@@ -216,7 +216,7 @@ function restorePoints(application: string, context: { action: string; options: 
  * Runs `hypercore backup acknowledge APP`. Dismisses the notices about restored volumes, and prints the names of
  * these volumes.
  */
-export async function acknowledge(given: string | undefined, options: Options, io: Io): Promise<number> {
+export async function acknowledge(given: string | undefined, options: Options, io: Io): Promise<void> {
   const application = await resolveApplication(given, { options, io });
   const { volumes } = await call((apps, call) => apps.acknowledge({ application }, call), {
     action: `Cannot acknowledge the restore of "${application}"`,
@@ -231,7 +231,6 @@ export async function acknowledge(given: string | undefined, options: Options, i
     io,
     options,
   );
-  return exitCode.ok;
 }
 
 /**

@@ -6,7 +6,7 @@
 import { type Command, Option } from "@commander-js/extra-typings";
 import { type Finish, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { argument, clientCommand, jsonOption, parsed } from "../../options/mod.ts";
+import { argument, clientCommand, jsonOption, lazyAction, parsed } from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parseBackupTime } from "../../parse/backup_time.ts";
 import { parsePlace } from "../../parse/place.ts";
@@ -19,7 +19,7 @@ const load = () => import("./backups.ts");
 export function addBackupCommands(program: Command, io: Io, finish: Finish): void {
   const addCreateCommand = (parent: Command, name: string) =>
     appCommand(parent, name).description("back up all of an application's volumes now, as one restore point")
-      .action(async (app, options) => finish(await (await load()).backup(app, options, io)));
+      .action(lazyAction(async () => (await load()).backup, { io, finish }));
   const backup = addCreateCommand(program, "backup") as unknown as Command;
   addCreateCommand(backup, "create");
   addListCommand(backup, io, finish);
@@ -83,7 +83,7 @@ function addRestoreCommands(parent: Command, io: Io, finish: Finish): void {
         ),
       ),
     )
-    .action(async (app, options) => finish(await (await load()).restore(app, options, io)));
+    .action(lazyAction(async () => (await load()).restore, { io, finish }));
   appCommand(parent, "acknowledge").description("dismiss the notice that an application was restored")
-    .action(async (app, options) => finish(await (await load()).acknowledge(app, options, io)));
+    .action(lazyAction(async () => (await load()).acknowledge, { io, finish }));
 }

@@ -19,7 +19,7 @@ import { printDone } from "../../output/done.ts";
 import { formatTable } from "../../output/mod.ts";
 
 /** Runs `hypercore context add NAME`. Replaces an existing context with the same name. */
-export async function contextAdd(name: string, given: Partial<Context>, io: Io): Promise<number> {
+export async function contextAdd(name: string, given: Partial<Context>, io: Io): Promise<void> {
   const { api, apiCa, apiPin, token } = given;
   if (api === undefined) {
     throw new UsageError("which cluster? Give the address of one of its nodes with --api");
@@ -34,7 +34,6 @@ export async function contextAdd(name: string, given: Partial<Context>, io: Io):
     `Saved the context "${name}". To select it, run: ${commandLine`hypercore context use ${name}`}`,
     io,
   );
-  return exitCode.ok;
 }
 
 /** Runs `hypercore context use NAME`. */
@@ -60,7 +59,7 @@ export async function contextRemove(name: string, io: Io): Promise<number> {
 }
 
 /** Runs `hypercore context list`. Marks the current context, and prints no tokens. */
-export async function contextList(options: { json?: true }, io: Io): Promise<number> {
+export async function contextList(options: { json?: true }, io: Io): Promise<void> {
   const { current = LOCAL_CONTEXT, contexts } = readContexts(io);
   const all = Object.entries<Context>({ [LOCAL_CONTEXT]: { api: DEFAULT_API }, ...contexts }).map((
     [name, { api, token }],
@@ -78,7 +77,6 @@ export async function contextList(options: { json?: true }, io: Io): Promise<num
       ) => [isCurrent ? `${name}*` : name, api, nodes.map(({ name }) => name).join(", ") || "-"]),
     ),
   );
-  return exitCode.ok;
 }
 
 async function write(contexts: Contexts, io: Io): Promise<void> {

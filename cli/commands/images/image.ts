@@ -14,7 +14,7 @@ import { inLargeChunks } from "../../../runtime/lib/chunks.ts";
 type ImageOptions = ClientOptions & { json?: true };
 
 /** Runs `hypercore image pull REF`. */
-export async function imagePull(given: string, options: ImageOptions, io: Io): Promise<number> {
+export async function imagePull(given: string, options: ImageOptions, io: Io): Promise<void> {
   const imageRef = requireRef(given);
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
@@ -35,7 +35,6 @@ export async function imagePull(given: string, options: ImageOptions, io: Io): P
     throw new CommandError(`Cannot pull "${imageRef}": the agent's response contains no image`);
   }
   await io.out(options.json ? `${JSON.stringify(imageJson(image))}\n` : `${image.name} ${image.digest}\n`);
-  return exitCode.ok;
 }
 
 /** Runs `hypercore image load [FILE]`. Loads images from an archive, by default from standard input. */
@@ -82,7 +81,7 @@ async function printImages(images: readonly Image[], { json }: ImageOptions, io:
 }
 
 /** Runs `hypercore image rm REF`. */
-export async function imageRemove(given: string, options: ImageOptions, io: Io): Promise<number> {
+export async function imageRemove(given: string, options: ImageOptions, io: Io): Promise<void> {
   const imageRef = requireRef(given);
   const api = connectApi(options, io);
   await api.client(ImageService).removeImage({ imageRef }, { timeoutMs: 0 }).catch(
@@ -90,7 +89,6 @@ export async function imageRemove(given: string, options: ImageOptions, io: Io):
   );
   await io.out(options.json ? `${JSON.stringify({ removed: imageRef })}\n` : `${imageRef}\n`);
   await printDone(`Removed the image ${imageRef}.`, io, options);
-  return exitCode.ok;
 }
 
 function requireRef(given: string): string {

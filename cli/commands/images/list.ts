@@ -1,5 +1,4 @@
 import { connectApi } from "../../client/mod.ts";
-import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { imageJson } from "../../output/json.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -7,7 +6,7 @@ import { formatAge, formatBytes, formatTable, terminalWidth } from "../../output
 import { ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 
 /** Runs `hypercore image list`. */
-export async function imageList(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
+export async function imageList(options: ClientOptions & { json?: true }, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const { images } = await api.client(ImageService).listImages({}).catch(api.failure("Cannot list images"));
   const now = Date.now();
@@ -25,5 +24,4 @@ export async function imageList(options: ClientOptions & { json?: true }, io: Io
       { width: terminalWidth(io), optional: ["SIZE", "AGE", "DIGEST", "PLATFORM"] },
     ),
   );
-  return exitCode.ok;
 }

@@ -20,7 +20,6 @@ import { DashboardService } from "../../../proto/gen/hypercore/v1/dashboard_pb.t
 import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { type Api, apiUrl, connectApi, sshDestination } from "../../client/mod.ts";
-import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -29,21 +28,20 @@ import type { ClientOptions } from "../../options/mod.ts";
  * Runs `hypercore dashboard`. Prints a login link for a browser. If the agent is on another machine or uses TLS, this process acts
  * as a local proxy to the dashboard until it is interrupted.
  */
-export async function dashboard(options: ClientOptions, io: Io): Promise<number> {
+export async function dashboard(options: ClientOptions, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const login = await api.client(DashboardService).createLogin({})
     .catch(api.failure("Cannot open the dashboard"));
   if (sshDestination(options) === undefined && isLoopback(apiUrl(options).hostname) && !login.hasTls) {
     const code = login.code === "" ? "" : `#login=${login.code}`;
     await io.out(`http://127.0.0.1:${login.port}/${code}\n`);
-    return exitCode.ok;
+    return;
   }
   using interrupt = untilInterrupted(io);
   await using tunnel = await openTunnel(api);
   await io.out(`${tunnel.link}\n`);
   await io.err(`This is the dashboard of ${api.address}, until you press Ctrl-C.\n`);
   await new Promise((resolve) => interrupt.signal.addEventListener("abort", resolve, { once: true }));
-  return exitCode.ok;
 }
 
 /**

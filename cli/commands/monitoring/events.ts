@@ -5,7 +5,7 @@ import { HistoryService } from "../../../proto/gen/hypercore/v1/history_pb.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { findApplication, WorkloadNames } from "../../client/names.ts";
-import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { CommandError, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -37,7 +37,7 @@ interface Reading {
  * Runs `hypercore events [ID…]`. Prints all cluster events, or only those about the given workloads and applications: from now or
  * `--since` on, until `--until` or an interrupt. With `--json`, prints one object per line.
  */
-export async function events(words: readonly string[], options: EventsOptions, io: Io): Promise<number> {
+export async function events(words: readonly string[], options: EventsOptions, io: Io): Promise<void> {
   const { since, until } = options;
   if (since !== undefined && until !== undefined && until < since) {
     throw new UsageError("--until is before --since; a duration such as 1h means that long ago");
@@ -49,7 +49,6 @@ export async function events(words: readonly string[], options: EventsOptions, i
   const reading = { given, options, api, names: new WorkloadNames(api), io };
   if (until === undefined || until > Date.now()) await followEvents(reading);
   else await print(await readPast(reading), reading);
-  return exitCode.ok;
 }
 
 async function followEvents(reading: Reading): Promise<void> {

@@ -1,13 +1,12 @@
 import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { connectApi } from "../../client/mod.ts";
-import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatAttributes, formatBytes } from "../../output/mod.ts";
 
 /** Runs `hypercore node info`. Prints the state of the agent and its cluster. */
-export async function info(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
+export async function info(options: ClientOptions & { json?: true }, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const answer = await api.client(NodeService).info({})
     .catch(api.failure("Cannot get the agent's status"));
@@ -44,7 +43,7 @@ export async function info(options: ClientOptions & { json?: true }, io: Io): Pr
   };
   if (options.json) {
     await io.out(`${JSON.stringify(status, null, 2)}\n`);
-    return exitCode.ok;
+    return;
   }
   const { vcpus, memoryBytes, containerd } = status;
   const rows: [string, string][] = [
@@ -80,7 +79,6 @@ export async function info(options: ClientOptions & { json?: true }, io: Io): Pr
     ],
   ];
   await io.out(formatAttributes(rows));
-  return exitCode.ok;
 }
 
 /** Describes when this node reschedules workloads of failed nodes, with the reason if it does not. */

@@ -5,7 +5,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { connectApi } from "../../client/mod.ts";
-import { exitCode, UsageError } from "../../exit.ts";
+import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printDone } from "../../output/done.ts";
@@ -16,7 +16,7 @@ type Options = ClientOptions & { json?: true };
 /**
  * Runs `hypercore node join ADDRESS…`. Makes the agent join a cluster through the members at these addresses.
  */
-export async function join(given: readonly string[], options: Options, io: Io): Promise<number> {
+export async function join(given: readonly string[], options: Options, io: Io): Promise<void> {
   const addresses = given.flatMap((text) => {
     try {
       return parseJoin(text).map((each) => {
@@ -35,11 +35,10 @@ export async function join(given: readonly string[], options: Options, io: Io): 
   await io.out(
     options.json ? `${JSON.stringify({ joined })}\n` : `joined ${joined} of ${addresses.length}\n`,
   );
-  return exitCode.ok;
 }
 
 /** Runs `hypercore node leave`. Makes the agent leave the cluster and stop; its containers keep running. */
-export async function leave(options: Options, io: Io): Promise<number> {
+export async function leave(options: Options, io: Io): Promise<void> {
   const api = connectApi(options, io);
   await api.client(ClusterAdminService).leave({}).catch(api.failure("Cannot leave the cluster"));
   await io.out(
@@ -47,17 +46,15 @@ export async function leave(options: Options, io: Io): Promise<number> {
       ? `${JSON.stringify({ left: true })}\n`
       : "left the cluster; the agent exits, and its containers keep running\n",
   );
-  return exitCode.ok;
 }
 
 /** Runs `hypercore gossip force-leave NODE`. Removes a failed member. */
-export async function forceLeave(node: string, options: Options & { prune?: true }, io: Io): Promise<number> {
+export async function forceLeave(node: string, options: Options & { prune?: true }, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const request = { node, prune: options.prune === true };
   await api.client(ClusterAdminService).forceLeave(request).catch(api.failure(`Cannot make "${node}" leave`));
   await io.out(options.json ? `${JSON.stringify({ node })}\n` : `${node}\n`);
   await printDone(`Marked the node ${node} as having left the cluster.`, io, options);
-  return exitCode.ok;
 }
 
 /**
@@ -67,7 +64,7 @@ export async function forceLeave(node: string, options: Options & { prune?: true
 export async function createJoinToken(
   options: Options & { ttl: number; uses: number },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const api = connectApi(options, io);
   const request = { ttlMs: BigInt(options.ttl), uses: options.uses };
   const created = await api.client(ClusterAdminService).createJoinToken(request)
@@ -78,7 +75,6 @@ export async function createJoinToken(
     options.json ? `${JSON.stringify({ id, join })}\n` : commandLine`hypercore install --join ${join}\n`,
   );
   await printDone("Created a join token. Run the command above as root on the new machine.", io, options);
-  return exitCode.ok;
 }
 
 /** Returns the value of `--join` for a new token. */
@@ -87,7 +83,7 @@ export function joinText({ token, addresses }: CreateJoinTokenResponse): string 
 }
 
 /** Runs `hypercore node join-token list`. */
-export async function listJoinTokens(options: Options, io: Io): Promise<number> {
+export async function listJoinTokens(options: Options, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const answer = await api.client(ClusterAdminService).listJoinTokens({})
     .catch(api.failure("Cannot list the join tokens"));
@@ -103,15 +99,13 @@ export async function listJoinTokens(options: Options, io: Io): Promise<number> 
       tokens.map(({ id, uses, usedBy, expiresAt }) => [id, `${usedBy.length}/${uses}`, expiresAt]),
     ),
   );
-  return exitCode.ok;
 }
 
 /** Runs `hypercore node join-token remove ID`. */
-export async function removeJoinToken(id: string, options: Options, io: Io): Promise<number> {
+export async function removeJoinToken(id: string, options: Options, io: Io): Promise<void> {
   const api = connectApi(options, io);
   await api.client(ClusterAdminService).removeJoinToken({ id })
     .catch(api.failure(`Cannot remove join token "${id}"`));
   await io.out(options.json ? `${JSON.stringify({ id })}\n` : `${id}\n`);
   await printDone(`Removed the join token ${id}.`, io, options);
-  return exitCode.ok;
 }

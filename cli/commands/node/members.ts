@@ -18,7 +18,7 @@ const STATUSES: readonly string[] = ["alive", "leaving", "left", "failed"];
 export async function members(
   options: ClientOptions & { json?: true; status?: string; detailed?: true },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   if (options.status !== undefined && !STATUSES.includes(options.status)) {
     throw new UsageError(`--status: "${options.status}" is not one of ${STATUSES.join(", ")}`);
   }
@@ -30,7 +30,7 @@ export async function members(
   wanted.sort((a, b) => a.name < b.name ? -1 : 1);
   if (options.json) {
     await io.out(`${JSON.stringify(wanted.map(memberJson), null, 2)}\n`);
-    return exitCode.ok;
+    return;
   }
   const hasIngress = answer.members.some(({ entry }) => entry.length > 0);
   const header = [
@@ -73,7 +73,6 @@ export async function members(
   ));
   if (!answer.encrypted) await io.err("gossip is not encrypted\n");
   if (answer.tunnelFailure) await io.err(`warning: ${printable(answer.tunnelFailure, MAX_LINE)}\n`);
-  return exitCode.ok;
 }
 
 /**
@@ -160,7 +159,7 @@ export async function revoke(node: string, options: Options, io: Io): Promise<nu
  * Runs `hypercore node review [NODE]`. Lists the records that revoked nodes wrote and that nobody has
  * confirmed.
  */
-export async function review(node: string | undefined, options: Options, io: Io): Promise<number> {
+export async function review(node: string | undefined, options: Options, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const { unconfirmed } = await api.client(ClusterAdminService).review({ node })
     .catch(api.failure("Cannot list what revoked nodes wrote"));
@@ -168,7 +167,6 @@ export async function review(node: string | undefined, options: Options, io: Io)
     { node, subject, suspended, detail },
   ) => [node, subject, suspended ? "quarantined" : "in force", detail]);
   await io.out(options.json ? json(unconfirmed) : formatTable(["NODE", "SUBJECT", "STATE", "DETAIL"], rows));
-  return exitCode.ok;
 }
 
 /**

@@ -3,7 +3,7 @@ import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { SourceDisks } from "../../../agent/node/root_access.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { isRootOnNode } from "../../client/on_node.ts";
-import { CommandError, exitCode } from "../../exit.ts";
+import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printDone } from "../../output/done.ts";
@@ -13,7 +13,7 @@ import { printable } from "../../output/mod.ts";
  * Runs `hypercore node forget-disk PATH`, with which root declares that the files at a path are no longer on
  * the file system for which workloads wait.
  */
-export async function forgetDisk(given: string, options: ClientOptions, io: Io): Promise<number> {
+export async function forgetDisk(given: string, options: ClientOptions, io: Io): Promise<void> {
   const path = resolve(io.cwd(), given);
   const refuse = (reason: string, cause?: unknown) =>
     new CommandError(printable(`Cannot forget the disk of "${path}": ${reason}`, Infinity), undefined, {
@@ -32,5 +32,4 @@ export async function forgetDisk(given: string, options: ClientOptions, io: Io):
     }.`,
     io,
   );
-  return exitCode.ok;
 }

@@ -2,7 +2,7 @@ import { type LossPlan, LossService, type LostVolume } from "../../../proto/gen/
 import { someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { readStatusSummary } from "../../client/answers.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
-import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { CommandError, UsageError } from "../../exit.ts";
 import { isConfirmed } from "../../input.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -21,7 +21,7 @@ export interface NodeLostOptions extends ClientOptions {
  * Runs `hypercore node lost NODE…`. Prints the plan, asks for confirmation, and carries out the plan. Exits
  * with 1 if a step fails.
  */
-export async function nodeLost(nodes: string[], options: NodeLostOptions, io: Io): Promise<number> {
+export async function nodeLost(nodes: string[], options: NodeLostOptions, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const client = api.client(LossService);
   const action = `Cannot declare "${printable(nodes.join(", "))}" lost`;
@@ -56,7 +56,6 @@ export async function nodeLost(nodes: string[], options: NodeLostOptions, io: Io
   if (steps.some(({ failed }) => failed)) {
     throw new CommandError(`some steps failed; fix the cause, and ${again}`);
   }
-  return exitCode.ok;
 }
 
 /**

@@ -1,7 +1,7 @@
 import { RemovalService } from "../../../proto/gen/hypercore/v1/removal_pb.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
-import { CommandError, exitCode } from "../../exit.ts";
+import { CommandError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { formatLines, printable } from "../../output/mod.ts";
@@ -12,7 +12,7 @@ import { MOVING, showProgress } from "../../client/operations.ts";
  * Runs `hypercore node remove NODE`. Prints the plan, asks for confirmation, and carries out the plan. Exits
  * with 1 if the node cannot be removed.
  */
-export async function nodeRemove(node: string, options: NodeLostOptions, io: Io): Promise<number> {
+export async function nodeRemove(node: string, options: NodeLostOptions, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const client = api.client(RemovalService);
   const action = `Cannot remove node "${printable(node)}"`;
@@ -52,5 +52,4 @@ export async function nodeRemove(node: string, options: NodeLostOptions, io: Io)
     }
   }
   if (options.json) await io.out(json());
-  return exitCode.ok;
 }

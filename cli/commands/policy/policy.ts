@@ -37,7 +37,7 @@ export async function policyCheck(
 }
 
 /** Runs `hypercore policy show`. Prints the cluster policy that the agent applies. */
-export async function policyShow(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
+export async function policyShow(options: ClientOptions & { json?: true }, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const { policyId, name, mode, description, source, loadedAtMs, reloadError, policyJson } = await api.client(
     PolicyService,
@@ -48,11 +48,11 @@ export async function policyShow(options: ClientOptions & { json?: true }, io: I
     await io.out(
       `${JSON.stringify({ id: policyId, name, mode, source, loadedAt, reloadError, policy }, null, 2)}\n`,
     );
-    return exitCode.ok;
+    return;
   }
   if (policyId === "") {
     await io.out("no policy: every node accepts any workload for which it has capacity\n");
-    return exitCode.ok;
+    return;
   }
   await io.out(`${name} (${mode}) ${policyId}\n`);
   if (description !== "") await io.out(`${printable(description, MAX_LINE)}\n`);
@@ -64,7 +64,6 @@ export async function policyShow(options: ClientOptions & { json?: true }, io: I
       }\n`,
     );
   }
-  return exitCode.ok;
 }
 
 export interface ExplainOptions extends ClientOptions {

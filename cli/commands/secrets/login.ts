@@ -53,13 +53,12 @@ export async function loginList(options: LoginOptions, io: Io): Promise<number> 
 }
 
 /** Runs `hypercore logout [REGISTRY]`. Removes the credentials for an image registry. */
-export async function logout(registry = "", options: LoginOptions, io: Io): Promise<number> {
+export async function logout(registry = "", options: LoginOptions, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const answer = await api.client(SecretService).logout({ registry })
     .catch(api.failure(`Cannot log out of registry "${registry || "docker.io"}"`));
   await io.out(options.json ? `${JSON.stringify({ registry: answer.registry })}\n` : `${answer.registry}\n`);
   await printDone(`Removed the credentials for ${answer.registry} from the cluster.`, io, options);
-  return exitCode.ok;
 }
 
 /** Reads the user name and password as Docker does: from options, standard input or the terminal. */

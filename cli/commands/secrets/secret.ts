@@ -2,7 +2,7 @@ import { isSecretName, SECRET_NAME_RULE } from "../../../agent/spec/secrets.ts";
 import { SecretService } from "../../../proto/gen/hypercore/v1/secret_pb.ts";
 import { MAX_SECRET_BYTES } from "../../../agent/cluster/secrets/secret_records.ts";
 import { connectApi } from "../../client/mod.ts";
-import { exitCode, UsageError } from "../../exit.ts";
+import { UsageError } from "../../exit.ts";
 import { readAll, readHidden } from "../../input.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -20,7 +20,7 @@ export async function secretSet(
   name: string,
   options: ClientOptions & { fromFile?: string; json?: true },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   // Do not repeat the argument in the error message, because it may contain the secret's value.
   if (name.includes("=")) {
     throw new UsageError("give only the name: the value is read from standard input or --from-file");
@@ -36,11 +36,10 @@ export async function secretSet(
   await api.client(SecretService).set({ name, value }).catch(api.failure(`Cannot set secret "${name}"`));
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
   await printDone(`Saved the secret "${name}". Workloads get this value at their next start.`, io, options);
-  return exitCode.ok;
 }
 
 /** Runs `hypercore secret list`. */
-export async function secretList(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
+export async function secretList(options: ClientOptions & { json?: true }, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const { secrets } = await api.client(SecretService).list({}).catch(api.failure("Cannot list secrets"));
   if (options.json) {
@@ -60,7 +59,6 @@ export async function secretList(options: ClientOptions & { json?: true }, io: I
       ]),
     ));
   }
-  return exitCode.ok;
 }
 
 /** Runs `hypercore secret remove NAME`. */
@@ -68,13 +66,12 @@ export async function secretRemove(
   name: string,
   options: ClientOptions & { json?: true },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const api = connectApi(options, io);
   await api.client(SecretService).remove({ name })
     .catch(api.failure(`Cannot remove secret "${printable(name)}"`));
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
   await printDone(`Removed the secret "${name}".`, io, options);
-  return exitCode.ok;
 }
 
 /**

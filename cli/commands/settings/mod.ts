@@ -8,7 +8,7 @@ import type { Command } from "@commander-js/extra-typings";
 import { SETTING_NAMES } from "../../../agent/settings/definitions.ts";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, jsonOption } from "../../options/mod.ts";
+import { clientCommand, jsonOption, lazyAction } from "../../options/mod.ts";
 
 /** Adds the commands for the cluster's settings. */
 export function addSettingsCommands(program: Command, io: Io, finish: Finish): void {
@@ -18,7 +18,7 @@ export function addSettingsCommands(program: Command, io: Io, finish: Finish): v
     "list or change the settings that apply to all nodes",
   )
     .addOption(jsonOption())
-    .action(async (options) => finish(await (await commands()).settingsList(options, io)));
+    .action(lazyAction(async () => (await commands()).settingsList, { io, finish }));
   clientCommand(settings, "set")
     .description(
       "change a setting on all nodes; by setting acme, you accept that certificate authority's terms",

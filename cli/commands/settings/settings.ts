@@ -22,7 +22,7 @@ interface Change {
 }
 
 /** Runs `hypercore settings`. Prints the cluster's settings and their values. */
-export async function settingsList(options: Options, io: Io): Promise<number> {
+export async function settingsList(options: Options, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const { settings } = await api.client(SettingsService).list({}).catch(
     api.failure("Cannot list the settings"),
@@ -40,7 +40,6 @@ export async function settingsList(options: Options, io: Io): Promise<number> {
       ? `${JSON.stringify(settings.map(settingJson), null, 2)}\n`
       : formatTable(["NAME", "VALUE", "NOTE"], rows),
   );
-  return exitCode.ok;
 }
 
 /** Runs `hypercore settings set NAME VALUE…`, and without values `hypercore settings unset NAME`. */

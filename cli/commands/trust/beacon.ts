@@ -1,6 +1,5 @@
 import { BeaconService, type BeaconView } from "../../../proto/gen/hypercore/v1/beacon_pb.ts";
 import { connectApi } from "../../client/mod.ts";
-import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatAge, formatTable, printable } from "../../output/mod.ts";
@@ -21,7 +20,7 @@ const HEADER = [
 ];
 
 /** Runs `hypercore beacon`. Prints measurements, prices and reputation of the nodes. */
-export async function beacon(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
+export async function beacon(options: ClientOptions & { json?: true }, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const { beacons, registry, registryReason } = await api.client(BeaconService).list({})
     .catch(api.failure("Cannot list beacons"));
@@ -33,7 +32,7 @@ export async function beacon(options: ClientOptions & { json?: true }, io: Io): 
       beacons: beacons.map(viewJson),
     };
     await io.out(`${JSON.stringify(shown, null, 2)}\n`);
-    return exitCode.ok;
+    return;
   }
   await io.out(formatTable(
     HEADER,
@@ -54,7 +53,6 @@ export async function beacon(options: ClientOptions & { json?: true }, io: Io): 
   ));
   const reason = registryReason === "" ? "" : `: ${printable(registryReason)}`;
   await io.out(`registry: ${registry}${reason}\n`);
-  return exitCode.ok;
 }
 
 function viewJson(view: BeaconView) {

@@ -28,7 +28,7 @@ export async function proofShow(
   given: string | undefined,
   options: ProofOptions & { last?: number },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const id = requireId(given ?? options.id);
   const api = connectApi(options, io);
   const answer = await api.client(ProofService).show({ id, count: options.last ?? 1 })
@@ -38,7 +38,7 @@ export async function proofShow(
     await io.out(
       `${JSON.stringify(options.last === undefined ? entries.at(-1) ?? null : entries, null, 2)}\n`,
     );
-    return exitCode.ok;
+    return;
   }
   await io.out(formatTable(
     ["SEQ", "KIND", "AT", "GEN", "WALL", "CPU", "MEMORY", "PEAK", "READ", "WRITTEN", "EXIT", "HASH"],
@@ -57,7 +57,6 @@ export async function proofShow(
       hash.slice(0, 16),
     ]),
   ));
-  return exitCode.ok;
 }
 
 /**
@@ -101,14 +100,13 @@ export async function proofExport(
   given: string | undefined,
   options: ProofOptions & { output?: string },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const id = requireId(given ?? options.id);
   const api = connectApi(options, io);
   const { file } = await api.client(ProofService).export({ id }, COLLECTING)
     .catch(api.failure(`Cannot export the proofs of "${id}"`));
   if (options.output === undefined) await io.out(file);
   else await writeExport(file, { path: options.output, what: `the proofs of "${id}"` }, io);
-  return exitCode.ok;
 }
 
 /** Prints the result of a proof verification. Returns the exit code, which is 0 only for VALID. */

@@ -6,7 +6,6 @@ import {
 } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
 import { gapText } from "../../../runtime/lib/wording/usage_text.ts";
 import { connectApi } from "../../client/mod.ts";
-import { exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatBytes, formatTable, printable } from "../../output/mod.ts";
@@ -20,7 +19,7 @@ export interface UsageOptions extends ClientOptions {
 }
 
 /** Runs `hypercore usage [APP]`. Prints what applications and single workloads have used in a period. */
-export async function usage(name: string | undefined, options: UsageOptions, io: Io): Promise<number> {
+export async function usage(name: string | undefined, options: UsageOptions, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const client = api.client(UsageService);
   const request = { name, sinceMs: options.since, untilMs: options.until };
@@ -30,11 +29,10 @@ export async function usage(name: string | undefined, options: UsageOptions, io:
   if (options.export !== undefined) {
     const { file } = await client.export(request, call).catch(api.failure(`Cannot export ${what}`));
     await writeExport(file, { path: options.export, what }, io);
-    return exitCode.ok;
+    return;
   }
   const report = await client.get(request, call).catch(api.failure(`Cannot show ${what}`));
   await io.out(options.json ? `${JSON.stringify(usageJson(report), null, 2)}\n` : usageText(report));
-  return exitCode.ok;
 }
 
 /** Returns the totals of a period and its gaps as the JSON of the API. */

@@ -20,7 +20,7 @@ export async function volumeSet(
   given: string,
   options: Options & { size?: bigint; snapshots?: boolean },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const name = await findVolume(given, { options, io });
   const { copies, minCopies, size: sizeBytes, snapshots } = options;
   if ((copies ?? minCopies ?? sizeBytes ?? snapshots) === undefined) {
@@ -42,7 +42,6 @@ export async function volumeSet(
     io,
     options,
   );
-  return exitCode.ok;
 }
 
 /** Runs `hypercore volume compare NAME`. Fails if a copy differs. */
@@ -61,7 +60,7 @@ export async function volumeCompare(given: string, options: Options, io: Io): Pr
 }
 
 /** Runs `hypercore volume default`. Prints the number of copies of new volumes, after setting it if one is given. */
-export async function volumeDefault(options: Options, io: Io): Promise<number> {
+export async function volumeDefault(options: Options, io: Io): Promise<void> {
   if (options.copies === undefined && options.minCopies !== undefined) {
     throw new UsageError("--min-copies needs --copies, for example --copies 2 --min-copies 1");
   }
@@ -81,5 +80,4 @@ export async function volumeDefault(options: Options, io: Io): Promise<number> {
   const minimum = copies > 1 ? `, writes need ${minCopies || DEFAULT_MIN_COPIES}` : "";
   const json = JSON.stringify({ copies, minCopies: minCopies || undefined });
   await io.out(`${options.json ? json : `copies of new volumes: ${copies}${spare}${minimum}`}\n`);
-  return exitCode.ok;
 }

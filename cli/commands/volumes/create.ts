@@ -1,5 +1,4 @@
 import { connectApi } from "../../client/mod.ts";
-import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -14,12 +13,11 @@ export async function volumeCreate(
   name: string,
   options: ClientOptions & { node?: string; json?: true },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   const archive = ReadableStream.from([new Uint8Array(EMPTY_ARCHIVE_BYTES)]);
   const node = await importVolume({ name, node: options.node, archive }, { api, interrupt, verb: "create" });
   await io.out(options.json ? `${JSON.stringify({ name, node })}\n` : `${name}  ${node}\n`);
   await printDone(`Created the empty volume "${name}" on ${node}.`, io, options);
-  return exitCode.ok;
 }

@@ -3,17 +3,14 @@
 import type { Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, jsonOption } from "../../options/mod.ts";
+import { clientCommand, jsonOption, lazyAction } from "../../options/mod.ts";
 
 /** Adds the subcommand `create` to the command `volume`. */
 export function addVolumeCreate(volume: Command, io: Io, finish: Finish): void {
   newVolumeCommand(volume, "create").description(
     "create an empty volume, such as an external one of a Compose file",
   )
-    .action(async (name, options) => {
-      const { volumeCreate } = await import("./create.ts");
-      finish(await volumeCreate(name, options, io));
-    });
+    .action(lazyAction(async () => (await import("./create.ts")).volumeCreate, { io, finish }));
 }
 
 /** Adds a subcommand that creates a volume on a node. */

@@ -7,7 +7,7 @@
 import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, jsonOption, parsed } from "../../options/mod.ts";
+import { clientCommand, jsonOption, lazyAction, parsed } from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parseTime } from "../../parse/backup_time.ts";
 import { parseCopies, parseVolumeSize } from "../../parse/mounts.ts";
@@ -22,10 +22,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
     .argument("<name>", "volume name, or the path of a managed directory")
     .option("--node <node>", "the node that has the volume, if several nodes have one with this name")
     .addOption(jsonOption())
-    .action(async (name, options) => {
-      const { volumeBackup } = await import("./volume.ts");
-      finish(await volumeBackup(name, options, io));
-    });
+    .action(lazyAction(async () => (await import("./volume.ts")).volumeBackup, { io, finish }));
   clientCommand(volume, "restore").description("create a new volume from a backup")
     .argument("<name>", "name or id of the volume that was backed up")
     .addOption(
@@ -44,19 +41,13 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       "node on which to create the volume (default: the node that you are connected to)",
     )
     .addOption(jsonOption())
-    .action(async (name, options) => {
-      const { volumeRestore } = await import("./volume.ts");
-      finish(await volumeRestore(name, options, io));
-    });
+    .action(lazyAction(async () => (await import("./volume.ts")).volumeRestore, { io, finish }));
   clientCommand(volume, "acknowledge").description(
     "dismiss the notice that a volume was restored, or allow an empty volume in place of a lost one",
   )
     .argument("<name>", "volume name, or the path of a managed directory")
     .addOption(jsonOption())
-    .action(async (name, options) => {
-      const { volumeAcknowledge } = await import("./volume.ts");
-      finish(await volumeAcknowledge(name, options, io));
-    });
+    .action(lazyAction(async () => (await import("./volume.ts")).volumeAcknowledge, { io, finish }));
   clientCommand(volume, "remove").description("delete volumes and their data")
     .argument("<name...>", "volume names, or paths of managed directories")
     .option("--node <node>", "the node that has the volume, if several nodes have one with this name")
@@ -66,25 +57,16 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
     )
     .option("--backups", "delete only the volume's backups, and keep the volume")
     .addOption(jsonOption())
-    .action(async (names, options) => {
-      const { volumeRemove } = await import("./volume.ts");
-      finish(await volumeRemove(names, options, io));
-    });
+    .action(lazyAction(async () => (await import("./volume.ts")).volumeRemove, { io, finish }));
   clientCommand(volume, "export").description(
     "write the files of a volume to standard output, as a tar archive",
   )
     .argument("<name>", "volume name, or the path of a managed directory")
     .option("--node <node>", "the node that has the volume, if several nodes have one with this name")
-    .action(async (name, options) => {
-      const { volumeExport } = await import("./volume.ts");
-      finish(await volumeExport(name, options, io));
-    });
+    .action(lazyAction(async () => (await import("./volume.ts")).volumeExport, { io, finish }));
   addVolumeCreate(volume, io, finish);
   newVolumeCommand(volume, "import").description("create a volume from a tar archive on standard input")
-    .action(async (name, options) => {
-      const { volumeImport } = await import("./volume.ts");
-      finish(await volumeImport(name, options, io));
-    });
+    .action(lazyAction(async () => (await import("./volume.ts")).volumeImport, { io, finish }));
 }
 
 function addCopyCommands(volume: Command, io: Io, finish: Finish): void {
@@ -124,16 +106,16 @@ function addCopyCommands(volume: Command, io: Io, finish: Finish): void {
       onlyFlag(parsed("--size <bytes>", "size limit of the volume's disk image, e.g. 50g", parseVolumeSize)),
     )
     .addOption(jsonOption())
-    .action(async (name, options) => finish(await (await load()).volumeSet(name, options, io)));
+    .action(lazyAction(async () => (await load()).volumeSet, { io, finish }));
   clientCommand(volume, "compare").description(
     "check now that all copies of a mirrored volume have the same content",
   )
     .argument("<name>", "volume name, or the path of a managed directory")
     .addOption(jsonOption())
-    .action(async (name, options) => finish(await (await load()).volumeCompare(name, options, io)));
+    .action(lazyAction(async () => (await load()).volumeCompare, { io, finish }));
   clientCommand(volume, "default").description("show or set how many nodes keep a copy of each new volume")
     .addOption(copies())
     .addOption(minCopies())
     .addOption(jsonOption())
-    .action(async (options) => finish(await (await load()).volumeDefault(options, io)));
+    .action(lazyAction(async () => (await load()).volumeDefault, { io, finish }));
 }

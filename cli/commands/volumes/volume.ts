@@ -81,14 +81,13 @@ export async function volumeAcknowledge(
   given: string,
   options: ClientOptions & { json?: true },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const name = await findVolume(given, { options, io });
   const api = connectApi(options, io);
   await api.client(VolumeService).acknowledge({ name })
     .catch(api.failure(`Cannot acknowledge the notice about volume "${printable(name)}"`));
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
   await printDone(`Dismissed the notice about the volume "${name}".`, io, options);
-  return exitCode.ok;
 }
 
 /** Runs `hypercore volume backup NAME`. */
@@ -96,7 +95,7 @@ export async function volumeBackup(
   given: string,
   options: ClientOptions & { node?: string; json?: true },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const volume = await findVolume(given, { options, io });
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
@@ -112,7 +111,6 @@ export async function volumeBackup(
   );
   await io.err(formatLines(warnings.map((text) => `warning: ${text}`)));
   await printDone(`Backed up the volume "${volume}".`, io, options);
-  return exitCode.ok;
 }
 
 /** Runs `hypercore volume restore NAME`. Prints the name of the new volume. */
@@ -120,7 +118,7 @@ export async function volumeRestore(
   given: string,
   options: ClientOptions & { at?: number; as?: string; node?: string; json?: true },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const volume = await findVolume(given, { options, io });
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
@@ -132,7 +130,6 @@ export async function volumeRestore(
   const at = formatTime(restored.atMs);
   await io.out(options.json ? `${JSON.stringify({ name, node, at })}\n` : `${name}\n`);
   await printDone(`Restored the backup of ${at} as the volume "${name}" on ${node}.`, io, options);
-  return exitCode.ok;
 }
 
 /** Runs `hypercore volume export NAME > FILE`. Writes the volume's files to standard output, as a tar archive. */
@@ -140,7 +137,7 @@ export async function volumeExport(
   given: string,
   options: ClientOptions & { node?: string },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const name = await findVolume(given, { options, io });
   if (io.stdoutIsTerminal) {
     throw new UsageError("cannot write an archive to a terminal: redirect standard output to a file");
@@ -155,7 +152,6 @@ export async function volumeExport(
     const action = `Cannot export volume "${name}"`;
     throw interrupt.error(action, () => apiError(action, api, error));
   }
-  return exitCode.ok;
 }
 
 /** Runs `hypercore volume import NAME < FILE`. Creates a volume with the files of the tar archive on standard input. */
@@ -163,7 +159,7 @@ export async function volumeImport(
   name: string,
   options: ClientOptions & { node?: string; json?: true },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   if (io.stdinIsTerminal) throw new UsageError("which archive? Give one on standard input");
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
@@ -172,5 +168,4 @@ export async function volumeImport(
   const node = await importVolume({ name, node: wanted, archive: io.stdin() }, { api, interrupt });
   await io.out(options.json ? `${JSON.stringify({ name, node })}\n` : `${name}  ${node}\n`);
   await printDone(`Imported the archive as the volume "${name}" on ${node}.`, io, options);
-  return exitCode.ok;
 }

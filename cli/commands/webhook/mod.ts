@@ -7,7 +7,7 @@
 import type { Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, jsonOption, parsed } from "../../options/mod.ts";
+import { clientCommand, jsonOption, lazyAction, parsed } from "../../options/mod.ts";
 import { parseDuration } from "../../parse/duration.ts";
 
 /** Adds the commands for the webhook. */
@@ -27,13 +27,13 @@ export function addWebhookCommands(program: Command, io: Io, finish: Finish): vo
       ).default(30_000, "30s"),
     )
     .addOption(jsonOption())
-    .action(async (options) => finish(await (await commands()).webhookSet(options, io)));
+    .action(lazyAction(async () => (await commands()).webhookSet, { io, finish }));
   clientCommand(webhook, "status").description(
     "show what the webhook has reported; exits with 1 if the last notification was not delivered",
   )
     .addOption(jsonOption())
-    .action(async (options) => finish(await (await commands()).webhookStatus(options, io)));
+    .action(lazyAction(async () => (await commands()).webhookStatus, { io, finish }));
   clientCommand(webhook, "remove").description("stop sending notifications, and delete the webhook URL")
     .addOption(jsonOption())
-    .action(async (options) => finish(await (await commands()).webhookRemove(options, io)));
+    .action(lazyAction(async () => (await commands()).webhookRemove, { io, finish }));
 }

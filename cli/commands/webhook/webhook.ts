@@ -18,7 +18,7 @@ type Options = ClientOptions & { json?: true };
  * Runs `hypercore webhook set`. Reads the URL of the alert webhook from the user, and stores it in the
  * cluster. The option `after` is in milliseconds.
  */
-export async function webhookSet(options: Options & { after: number }, io: Io): Promise<number> {
+export async function webhookSet(options: Options & { after: number }, io: Io): Promise<void> {
   const url = decodeText(await readValue("the webhook's URL", io)).trim();
   if (url.includes(UNDECODED)) throw new UsageError(`the webhook's URL ${UNDECODED_REASON}`);
   const api = connectApi(options, io);
@@ -28,7 +28,6 @@ export async function webhookSet(options: Options & { after: number }, io: Io): 
   })
     .catch(api.failure("Cannot set the webhook"));
   await io.out(statusText(status, options));
-  return exitCode.ok;
 }
 
 /**
@@ -42,11 +41,10 @@ export async function webhookStatus(options: Options, io: Io): Promise<number> {
 }
 
 /** Runs `hypercore webhook remove`. */
-export async function webhookRemove(options: Options, io: Io): Promise<number> {
+export async function webhookRemove(options: Options, io: Io): Promise<void> {
   const api = connectApi(options, io);
   await api.client(AlertService).removeWebhook({}).catch(api.failure("Cannot remove the webhook"));
   await io.out(options.json ? "{}\n" : "no webhook is set now\n");
-  return exitCode.ok;
 }
 
 function statusText(status: WebhookStatus, { json }: Options): string {

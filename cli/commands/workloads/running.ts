@@ -3,7 +3,14 @@
 import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, impliedOption, jsonOption, parsed, workloadCommand } from "../../options/mod.ts";
+import {
+  clientCommand,
+  impliedOption,
+  jsonOption,
+  lazyAction,
+  parsed,
+  workloadCommand,
+} from "../../options/mod.ts";
 import { parseInteger, parseTtl } from "../../parse/values.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parseBackupTime } from "../../parse/backup_time.ts";
@@ -18,10 +25,7 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
     .addOption(impliedOption("--no-trunc"))
     .option("--no-stream", "print once instead of refreshing")
     .addOption(jsonOption())
-    .action(async (ids, options) => {
-      const { stats } = await import("./stats.ts");
-      finish(await stats(ids, options, io));
-    });
+    .action(lazyAction(async () => (await import("./stats.ts")).stats, { io, finish }));
   clientCommand(program, "cp").description(
     "copy files between a workload and this machine, or out of a backup",
   )

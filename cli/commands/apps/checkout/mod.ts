@@ -14,7 +14,6 @@ import { connectApi } from "../../../client/mod.ts";
 import { isRootOnNode } from "../../../client/on_node.ts";
 import { nameOfDirectory } from "../../../compose/model/project_files.ts";
 import { realPath } from "../../../compose/external_access.ts";
-import { exitCode } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
@@ -42,7 +41,7 @@ export async function checkout(
   given: string | undefined,
   options: ClientOptions,
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const api = connectApi(options, io);
   const action = `Cannot check out "${application}"`;
   using interrupt = untilInterrupted(io);
@@ -83,7 +82,6 @@ export async function checkout(
       } there as root.`,
   );
   await io.out(formatLines(lines));
-  return exitCode.ok;
 }
 
 /**

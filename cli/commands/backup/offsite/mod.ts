@@ -8,7 +8,7 @@ import { type Command, Option } from "@commander-js/extra-typings";
 import { MAX_KEPT_BACKUPS } from "../../../../agent/spec/backup_plan.ts";
 import type { Finish } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
-import { clientCommand, jsonOption, parsed } from "../../../options/mod.ts";
+import { clientCommand, jsonOption, lazyAction, parsed } from "../../../options/mod.ts";
 import { parseIntervalSeconds } from "../../../parse/backup.ts";
 import { parseTime } from "../../../parse/backup_time.ts";
 import { parseInteger } from "../../../parse/values.ts";
@@ -61,15 +61,15 @@ export function addOffsiteCommands(parent: Command, io: Io, finish: Finish): voi
       ),
     )
     .addOption(jsonOption())
-    .action(async (target, options) => finish(await (await commands()).offsiteSet(target, options, io)));
+    .action(lazyAction(async () => (await commands()).offsiteSet, { io, finish }));
   clientCommand(offsite, "status").description(
     "show the offsite target and its backups; exits with 1 if backups are overdue or have a problem",
   )
     .addOption(jsonOption())
-    .action(async (options) => finish(await (await commands()).offsiteStatus(options, io)));
+    .action(lazyAction(async () => (await commands()).offsiteStatus, { io, finish }));
   clientCommand(offsite, "backup").description("make an offsite backup of the whole cluster now")
     .addOption(jsonOption())
-    .action(async (options) => finish(await (await commands()).offsiteBackup(options, io)));
+    .action(lazyAction(async () => (await commands()).offsiteBackup, { io, finish }));
   clientCommand(offsite, "restore").description("create a new volume from an offsite backup")
     .argument("<name>", "name or id of the volume that was backed up")
     .addOption(at())
@@ -78,17 +78,17 @@ export function addOffsiteCommands(parent: Command, io: Io, finish: Finish): voi
       "name of the new volume (default: the old name, with the backup's time appended if that name is in use)",
     )
     .addOption(jsonOption())
-    .action(async (name, options) => finish(await (await commands()).offsiteRestore(name, options, io)));
+    .action(lazyAction(async () => (await commands()).offsiteRestore, { io, finish }));
   clientCommand(offsite, "key").description(
     "print the recovery key, which you need to read the offsite backups if the cluster is lost",
   )
     .addOption(jsonOption())
-    .action(async (options) => finish(await (await commands()).offsiteKey(options, io)));
+    .action(lazyAction(async () => (await commands()).offsiteKey, { io, finish }));
   clientCommand(offsite, "remove").description(
     "turn off offsite backups and forget the recovery key; existing backups stay at the target",
   )
     .addOption(jsonOption())
-    .action(async (options) => finish(await (await commands()).offsiteRemove(options, io)));
+    .action(lazyAction(async () => (await commands()).offsiteRemove, { io, finish }));
   clientCommand(parent, "recover").description(
     "rebuild a lost cluster from its offsite backups, on a new and empty cluster",
   )
@@ -118,7 +118,7 @@ export function addOffsiteCommands(parent: Command, io: Io, finish: Finish): voi
     )
     .addOption(onlyFlag(new Option("-y, --yes", "with --read-only: do not ask for confirmation")))
     .addOption(jsonOption())
-    .action(async (target, options) => finish(await (await commands()).recover(target, options, io)));
+    .action(lazyAction(async () => (await commands()).recover, { io, finish }));
 }
 
 function parseCount(text: string, min: number): number {

@@ -39,7 +39,7 @@ export async function offsiteSet(
   url: string | undefined,
   options: Options & TargetFlags & { every?: number; keep?: number; keepDaily?: number; takeOver?: boolean },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const { every: everySeconds, keep, keepDaily, takeOver } = options;
   const request = { target: await readTarget(url, options, io), everySeconds, keep, keepDaily, takeOver };
   const api = connectApi(options, io);
@@ -48,18 +48,17 @@ export async function offsiteSet(
     .catch(api.failure("Cannot set the offsite target", interrupt));
   if (options.json) {
     await io.out(`${JSON.stringify({ ...statusJson(status!), recoveryKey: newRecoveryKey || undefined })}\n`);
-    return exitCode.ok;
+    return;
   }
   const next = 'The next backup begins in a minute; "hypercore backup offsite backup" makes one now.';
   await io.err(`The cluster is backed up to ${printable(status!.target, MAX_TEXT_LENGTH)}. ${next}\n`);
   await warnOfUnprotected(status!, io);
-  if (newRecoveryKey === "") return exitCode.ok;
+  if (newRecoveryKey === "") return;
   await io.err(
     "Keep this recovery key outside the cluster, with the target and its credentials. " +
       "Without it, nobody can read the backups:\n",
   );
   await io.out(`${newRecoveryKey}\n`);
-  return exitCode.ok;
 }
 
 /**
@@ -105,7 +104,7 @@ async function warnOfUnprotected(
 }
 
 /** Runs `hypercore backup offsite backup`. Also fails if the backup was stored, but lacks a path that a service writes to. */
-export async function offsiteBackup(options: Options, io: Io): Promise<number> {
+export async function offsiteBackup(options: Options, io: Io): Promise<void> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   await using _progress = showProgress(api, { io, kinds: ["backup", "upload"] });
@@ -122,7 +121,6 @@ export async function offsiteBackup(options: Options, io: Io): Promise<number> {
     throw new CommandError("The offsite backup is stored, but it lacks these paths");
   }
   await printDone("Backed up the cluster to the offsite target.", io, options);
-  return exitCode.ok;
 }
 
 /** Runs `hypercore backup offsite restore NAME`. Prints the name of the new volume. */
@@ -130,7 +128,7 @@ export async function offsiteRestore(
   given: string,
   options: Options & { at?: number; as?: string },
   io: Io,
-): Promise<number> {
+): Promise<void> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   await using _progress = showProgress(api, { io, kinds: ["restore"] });
@@ -144,21 +142,19 @@ export async function offsiteRestore(
   const at = formatTime(atMs);
   await io.out(options.json ? `${JSON.stringify({ name, node, at })}\n` : `${name}\n`);
   await printDone(`Restored the offsite backup of ${at} as the volume "${name}" on ${node}.`, io, options);
-  return exitCode.ok;
 }
 
 /** Runs `hypercore backup offsite key`. */
-export async function offsiteKey(options: Options, io: Io): Promise<number> {
+export async function offsiteKey(options: Options, io: Io): Promise<void> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   const { recoveryKey } = await api.client(OffsiteService).showKey({}, { signal: interrupt.signal })
     .catch(api.failure("Cannot show the recovery key", interrupt));
   await io.out(`${options.json ? JSON.stringify({ recoveryKey }) : recoveryKey}\n`);
-  return exitCode.ok;
 }
 
 /** Runs `hypercore backup offsite remove`. */
-export async function offsiteRemove(options: Options, io: Io): Promise<number> {
+export async function offsiteRemove(options: Options, io: Io): Promise<void> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
   const { target } = await api.client(OffsiteService).remove({}, { signal: interrupt.signal })
@@ -169,7 +165,6 @@ export async function offsiteRemove(options: Options, io: Io): Promise<number> {
     io,
     options,
   );
-  return exitCode.ok;
 }
 
 function statusJson({ target, everySeconds, keep, keepDaily, ...status }: OffsiteStatusResponse) {
