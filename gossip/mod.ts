@@ -30,36 +30,18 @@ import { DEFAULT_SERF_CONFIG, type SerfConfig } from "./serf/config.ts";
 import type { Address } from "./serf/rejoin.ts";
 import { SerfCore } from "./serf/serf_core.ts";
 
-export {
-  type ProbeListener,
-  type Query,
-  type QueueDepth,
-  type Reachability,
-  Serf,
-  type SerfListener,
-} from "./serf.ts";
+export { type Query, Serf, type SerfListener } from "./serf.ts";
 export type { AskOptions, QueryResult } from "./serf.ts";
 export type { KeyResult } from "./keys.ts";
-export { type KeyHolder, rotateKey, type Rotation } from "./keys.ts";
-export type { JoinOptions, RetryOptions } from "./net/joiner.ts";
-export { type Resolver, systemResolver } from "./net/resolve.ts";
-export type { PayloadLimits } from "./serf.ts";
-export type { MemberEvent, ProbeOutcome, QueryEvent, SerfEvent, UserEvent } from "./serf/events.ts";
-export type { MemberInfo, MemberStatusName } from "./serf/member.ts";
+export { rotateKey, type Rotation } from "./keys.ts";
+
+export type { ProbeOutcome, SerfEvent } from "./serf/events.ts";
+export type { MemberInfo } from "./serf/member.ts";
 export { SerfError } from "./serf/queries.ts";
-export { DEFAULT_SERF_CONFIG, type SerfConfig } from "./serf/config.ts";
-export {
-  DEFAULT_EAGER,
-  type EagerOptions,
-  type MemberlistTiming,
-  type Profile,
-  PROFILES,
-} from "./memberlist/config.ts";
+export { type Profile } from "./memberlist/config.ts";
 export type { QueryFilter } from "./codec/serf_messages.ts";
 export type { MetricsRegistry } from "./metrics.ts";
 export { distanceS } from "./serf/coordinates.ts";
-export { SerfCore } from "./serf/serf_core.ts";
-export { Memberlist } from "./memberlist/memberlist.ts";
 export {
   chooseAddress,
   type InterfaceAddress,
@@ -70,8 +52,8 @@ export {
 } from "./net/private_address.ts";
 export { nodeStream } from "./net/node_stream.ts";
 export { UnauthenticatedConnections } from "./net/unauthenticated_connections.ts";
-export { SocketTransport, type SocketTransportOptions } from "./net/socket_transport.ts";
-export type { ByteStream, Clock, Transport, TransportHandler } from "./net/transport.ts";
+export { SocketTransport } from "./net/socket_transport.ts";
+export type { ByteStream, Transport } from "./net/transport.ts";
 export { type Random, seededRandom, systemRandom } from "./random.ts";
 export { Endpoint } from "./endpoint.ts";
 

@@ -1,13 +1,6 @@
+import { untilAborted } from "../runtime/lib/async.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
 import { type Log, silentLog } from "../runtime/lib/log.ts";
-import {
-  encodeFilter,
-  encodeQuery,
-  encodeQueryResponse,
-  encodeUserEvent,
-  MAX_TIME,
-  type QueryFilter,
-} from "./codec/serf_messages.ts";
 import type { Keyring } from "./codec/keyring.ts";
 import { NO_BYTES, utf8 } from "./codec/text.ts";
 import { Endpoint } from "./endpoint.ts";
@@ -19,11 +12,10 @@ import { type Resolver, systemResolver } from "./net/resolve.ts";
 import type { SnapshotFile } from "./net/snapshot_file.ts";
 import type { Clock, Transport } from "./net/transport.ts";
 import { type Random, systemRandom } from "./random.ts";
-import { USER_EVENT_CEILING_BYTES } from "./serf/config.ts";
 import type { ProbeOutcome, QueryEvent, SerfEvent } from "./serf/events.ts";
 import type { KeyOperation } from "./serf/key_queries.ts";
 import { type MemberInfo, MemberStatus } from "./serf/member.ts";
-import { SerfError } from "./serf/queries.ts";
+import { type QueryOptions, SerfError } from "./serf/queries.ts";
 import type { Address } from "./serf/rejoin.ts";
 import type { SerfCore } from "./serf/serf_core.ts";
 
@@ -90,7 +82,6 @@ export class Serf implements AsyncDisposable {
   readonly #listeners = new Set<SerfListener>();
   readonly #probeListeners = new Set<ProbeListener>();
   readonly #saveKeys: (() => void) | undefined;
-  readonly #lost = Promise.withResolvers<void>();
   readonly #stop = new AbortController();
   /** Number of other members in the snapshot file when this node started. */
   formerMembers = 0;
@@ -139,14 +130,6 @@ export class Serf implements AsyncDisposable {
     return this.#transport.local;
   }
 
-  /**
-   * Resolves when this node loses name conflict resolution, the vote that is held if two nodes have the same name. This node must
-   * then stop.
-   */
-  get nameLost(): Promise<void> {
-    return this.#lost.promise;
-  }
-
   /** The state machine of the Serf protocol. Use it only to read sizes, counters and network coordinates. */
   get core(): SerfCore {
     return this.#core;
@@ -182,11 +165,6 @@ export class Serf implements AsyncDisposable {
   /** Number of messages that were dropped because one of the queues of {@linkcode queueDepth} was full. */
   get droppedBroadcasts(): number {
     return this.#core.sizes.dropped + this.#core.memberlist.counters.broadcastsDropped;
-  }
-
-  /** Maximum sizes of events, queries and responses. */
-  get limits(): PayloadLimits {
-    return payloadLimits(this.#core);
   }
 
   /** Returns copies of the keys, the primary first. Undefined if gossip is not encrypted. */
@@ -231,12 +209,10 @@ export class Serf implements AsyncDisposable {
   }
 
   #contact(endpoint: Endpoint, options: JoinOptions): Promise<string | undefined> {
-    const { promise, resolve, reject } = Promise.withResolvers<string | undefined>();
-    const abort = () => reject(options.signal?.reason);
-    options.signal?.addEventListener("abort", abort, { once: true });
+    const { promise, resolve } = Promise.withResolvers<string | undefined>();
     const ignoreOld = options.ignoreOld ?? true;
     this.#driver.run((nowMs) => this.#core.join(nowMs, endpoint, { ignoreOld }, resolve));
-    return promise.finally(() => options.signal?.removeEventListener("abort", abort));
+    return untilAborted(promise, options.signal);
   }
 
   /** Rejoins the cluster in the background after a restart; see {@linkcode SerfCore.rejoin}. */
@@ -273,15 +249,9 @@ export class Serf implements AsyncDisposable {
   #within(timeoutMs: number, begin: (done: () => void) => void): Promise<void> {
     const { promise, resolve } = Promise.withResolvers<void>();
     const { signal } = this.#stop;
-    const finish = () => resolve();
-    const cancel = this.#clock.after(timeoutMs, finish);
-    signal.addEventListener("abort", finish, { once: true });
-    if (signal.aborted) finish();
-    else begin(finish);
-    return promise.finally(() => {
-      cancel();
-      signal.removeEventListener("abort", finish);
-    });
+    const cancel = this.#clock.after(timeoutMs, resolve);
+    if (!signal.aborted) begin(resolve);
+    return untilAborted(promise, signal).catch(() => {}).finally(cancel); // a stop of the node also ends the wait
   }
 
   /**
@@ -401,11 +371,9 @@ export class Serf implements AsyncDisposable {
   }
 
   #living(): string[] {
-    const living: string[] = [];
-    for (const member of this.#core.members.values()) {
-      if (member.status === MemberStatus.alive) living.push(member.name);
-    }
-    return living;
+    return [...this.#core.members.values()].filter(({ status }) => status === MemberStatus.alive).map((
+      { name },
+    ) => name);
   }
 
   /**
@@ -459,7 +427,7 @@ export class Serf implements AsyncDisposable {
     if (event.kind === "probe") return this.#emit(this.#probeListeners, event);
     this.#snapshot?.event(event);
     if (event.kind === "keyring") this.#saveKeys?.();
-    if (event.kind === "name-lost") this.#lost.resolve();
+
     this.#emit(this.#listeners, event);
   }
 
@@ -481,18 +449,8 @@ function toBytes(payload: Uint8Array | string): Uint8Array {
   return typeof payload === "string" ? utf8(payload) : payload;
 }
 
-export interface AskOptions {
+export interface AskOptions extends QueryOptions {
   payload?: Uint8Array | string;
-  /** Only members that match all filters respond. Absent: all members. */
-  filters?: readonly QueryFilter[];
-  /**
-   * Whether to send the query only to the nodes that a filter names, instead of gossiping it. Each node gets
-   * one packet, which may be lost.
-   */
-  isDirect?: boolean;
-  requestAck?: boolean;
-  relayFactor?: number;
-  timeoutMs?: number;
   /** Aborting this signal ends the query early. The responses received so far are returned. */
   signal?: AbortSignal;
   onAck?(from: string): void;
@@ -504,64 +462,4 @@ export interface AskOptions {
 export interface QueryResult {
   acks: string[];
   responses: { from: string; payload: Uint8Array }[];
-}
-
-/** Size in bytes of the sample payload that is encoded to measure the overhead of a message. */
-const PROBE_BYTES = 256;
-
-/** Maximum sizes of events, queries and responses in bytes. Larger ones are rejected when they are sent. */
-export interface PayloadLimits {
-  /** Maximum size of an encoded user event. */
-  readonly userEvent: number;
-  /** Maximum size of an encoded Serf query, in bytes. */
-  readonly query: number;
-  /** Maximum size of an encoded response. */
-  readonly response: number;
-  /** Maximum size of a message that fits into a packet. Larger events are sent by stream, up to {@linkcode userEvent}. */
-  readonly packet: number;
-  /** Returns the maximum payload size of an event with this name, in bytes. */
-  eventPayload(name: string): number;
-  /** Returns the maximum payload size of a query with this name, in bytes. */
-  queryPayload(name: string, options?: { filters?: readonly QueryFilter[] }): number;
-  /** Returns the maximum payload size of a response from this node, in bytes. */
-  responsePayload(): number;
-}
-
-/** Returns the payload limits that follow from a node's configuration. */
-function payloadLimits(core: SerfCore): PayloadLimits {
-  const { config, memberlist } = core;
-  const { name: node } = memberlist.config;
-  const userEvent = Math.min(config.userEventSizeLimit, USER_EVENT_CEILING_BYTES);
-  const payload = new Uint8Array(PROBE_BYTES);
-  const left = (limit: number, encoded: Uint8Array) => Math.max(0, limit - (encoded.length - PROBE_BYTES));
-  return {
-    userEvent,
-    query: config.querySizeLimit,
-    response: config.queryResponseSizeLimit,
-    packet: core.packetMessageBytes,
-    eventPayload: (name) =>
-      left(userEvent, encodeUserEvent({ ltime: MAX_TIME, name, payload, coalesce: true })),
-    queryPayload: (name, options = {}) =>
-      left(
-        config.querySizeLimit,
-        encodeQuery({
-          ltime: MAX_TIME,
-          id: 0x7fff_ffff,
-          addr: memberlist.self.endpoint.addr,
-          port: 0xffff,
-          sourceNode: node,
-          filters: (options.filters ?? []).map(encodeFilter),
-          flags: 1,
-          relayFactor: 255,
-          timeoutNs: MAX_TIME,
-          name,
-          payload,
-        }),
-      ),
-    responsePayload: () =>
-      left(
-        config.queryResponseSizeLimit,
-        encodeQueryResponse({ ltime: MAX_TIME, id: 0x7fff_ffff, from: node, flags: 1, payload }),
-      ),
-  };
 }

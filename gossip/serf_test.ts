@@ -96,28 +96,18 @@ Deno.test("reachability lists responsive and unresponsive members", async () => 
   assert.deepEqual([a.isAlive("c"), a.isAlive("nobody"), a.aliveCount], [true, false, 3]);
 });
 
-Deno.test("payload limits are exact to the byte", async () => {
+Deno.test("events, queries and responses may nearly fill their limits, but not exceed them", async () => {
   using time = new FakeTime();
   await using a = await member("a", { serf: { userEventSizeLimit: 2_048 } });
-  const { limits } = a;
-  assert.deepEqual([limits.userEvent, limits.query, limits.response], [2_048, 1_024, 1_024]);
-  assert.ok(limits.packet > 1_300 && limits.packet < 1_400);
-  const room = limits.eventPayload("deploy");
-  a.userEvent("deploy", new Uint8Array(room));
-  assert.throws(() => a.userEvent("deploy", new Uint8Array(room + 16)), SerfError);
-  const filters = [{ kind: "nodes", nodes: ["a", "b"] } as const].map((filter) => ({
-    ...filter,
-    nodes: [...filter.nodes],
-  }));
-  const ask = limits.queryPayload("ask", { filters });
-  await time.run(a.query("ask", { payload: new Uint8Array(ask), filters, timeoutMs: 1 }), STEPS);
-  assert.throws(
-    () => a.query("ask", { payload: new Uint8Array(ask + 32), filters, timeoutMs: 1 }),
-    SerfError,
-  );
-  a.listen((event) => event.kind === "query" && a.respond(event, new Uint8Array(limits.responsePayload())));
+  a.userEvent("deploy", new Uint8Array(2_000));
+  assert.throws(() => a.userEvent("deploy", new Uint8Array(2_016)), SerfError);
+  const filters = [{ kind: "nodes" as const, nodes: ["a", "b"] }];
+  const ask = (bytes: number) => a.query("ask", { payload: new Uint8Array(bytes), filters, timeoutMs: 1 });
+  await time.run(ask(876), STEPS);
+  assert.throws(() => ask(908), SerfError);
+  a.listen((event) => event.kind === "query" && a.respond(event, new Uint8Array(968)));
   const { responses } = await time.run(a.query("ask", { timeoutMs: 300 }), STEPS);
-  assert.equal(responses[0].payload.length, limits.responsePayload());
+  assert.equal(responses[0].payload.length, 968);
 });
 
 Deno.test("probe outcomes report round-trip times and failures", async () => {

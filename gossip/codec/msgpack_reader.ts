@@ -89,10 +89,8 @@ export class MsgpackReader {
 
   /** Reads a string of at most `limit` bytes. */
   string(limit: number = LIMITS.nameBytes): string {
-    const length = this.#rawLength();
-    if (length > limit) throw new DecodeError("string", `${length} bytes exceed the limit of ${limit}`);
-    const start = this.at;
-    this.at += length;
+    const length = this.#passRaw("string", limit);
+    const start = this.at - length;
     return length <= MAX_CACHED_STRING_BYTES ? this.#short(start, length) : this.#text(start, length);
   }
 
@@ -107,11 +105,8 @@ export class MsgpackReader {
       return undefined;
     }
     if ((tag >= 0x90 && tag <= 0x9f) || tag === 0xdc || tag === 0xdd) return this.#byteArray(limit);
-    const length = this.#rawLength();
-    if (length > limit) throw new DecodeError("bytes", `${length} bytes exceed the limit of ${limit}`);
-    const start = this.at;
-    this.at += length;
-    return this.bytes.subarray(start, start + length);
+    const length = this.#passRaw("bytes", limit);
+    return this.bytes.subarray(this.at - length, this.at);
   }
 
   /**
@@ -134,11 +129,8 @@ export class MsgpackReader {
   copy(limit: number): Uint8Array | undefined {
     const tag = this.#peek();
     if (tag === 0xc0 || (tag >= 0x90 && tag <= 0x9f) || tag === 0xdc || tag === 0xdd) return this.view(limit);
-    const length = this.#rawLength();
-    if (length > limit) throw new DecodeError("bytes", `${length} bytes exceed the limit of ${limit}`);
-    const start = this.at;
-    this.at += length;
-    return this.bytes.slice(start, start + length);
+    const length = this.#passRaw("bytes", limit);
+    return this.bytes.slice(this.at - length, this.at);
   }
 
   bool(): boolean {
@@ -221,8 +213,8 @@ export class MsgpackReader {
     }
   }
 
-  /** Reads a raw, str or bin header and returns the length; 0 for nil. */
-  #rawLength(): number {
+  /** Moves past a raw, str or bin value of at most `limit` bytes, and returns its length; 0 for nil. */
+  #passRaw(what: string, limit: number): number {
     const tag = this.byte();
     let length: number;
     if (tag >= 0xa0 && tag <= 0xbf) length = tag & 0x1f;
@@ -232,6 +224,8 @@ export class MsgpackReader {
     else if (tag === 0xc0) return 0;
     else throw new DecodeError("bytes", `byte 0x${tag.toString(16)} begins a value of another type`);
     this.#need(length);
+    if (length > limit) throw new DecodeError(what, `${length} bytes exceed the limit of ${limit}`);
+    this.at += length;
     return length;
   }
 
@@ -309,17 +303,9 @@ export class MsgpackReader {
 
 /** Size of the number that follows each msgpack type tag, in bytes, indexed by tag. 0 if no number follows. */
 const NUMBER_WIDTH = new Uint8Array(256);
-for (
-  const [tag, width] of [[0xca, 4], [0xcb, 8], [0xcc, 1], [0xcd, 2], [0xce, 4], [0xcf, 8], [0xd0, 1], [
-    0xd1,
-    2,
-  ], [
-    0xd2,
-    4,
-  ], [0xd3, 8]]
-) {
-  NUMBER_WIDTH[tag] = width;
-}
+NUMBER_WIDTH.set([4, 8], 0xca); // floats
+NUMBER_WIDTH.set([1, 2, 4, 8], 0xcc); // unsigned integers
+NUMBER_WIDTH.set([1, 2, 4, 8], 0xd0); // signed integers
 
 /** Known field names of all messages, by hash. Reading one of them does not allocate a string. */
 const FIELDS = new Map<number, string>();

@@ -162,22 +162,15 @@ export class MsgpackWriter {
   }
 
   #rawHeader(length: number): this {
-    if (length < 32) return this.byte(0xa0 | length);
-    this.#reserve(5);
-    if (length < 0x10000) {
-      this.#bytes[this.#length] = 0xda;
-      this.#view.setUint16(this.#length + 1, length);
-      this.#length += 3;
-    } else {
-      this.#bytes[this.#length] = 0xdb;
-      this.#view.setUint32(this.#length + 1, length);
-      this.#length += 5;
-    }
-    return this;
+    return length < 32 ? this.byte(0xa0 | length) : this.#wideHeader(length, 0xda);
   }
 
   #containerHeader(length: number, fix: number, wide: number): this {
-    if (length < 16) return this.byte(fix | length);
+    return length < 16 ? this.byte(fix | length) : this.#wideHeader(length, wide);
+  }
+
+  /** Writes a length of 16 bits after the type `wide`, or a length of 32 bits after the next type. */
+  #wideHeader(length: number, wide: number): this {
     this.#reserve(5);
     if (length < 0x10000) {
       this.#bytes[this.#length] = wide;

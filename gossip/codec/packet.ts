@@ -20,13 +20,6 @@ export interface WrapOptions {
   /** Whether to compress messages. A packet is sent uncompressed if compression does not make it smaller. */
   compression?: boolean;
   /**
-   * Whether to reject messages that cannot be decrypted with the key ring. If false, such messages are processed as plaintext. True
-   * by default.
-   */
-  verifyIncoming?: boolean;
-  /** Whether to encrypt sent messages if there is a key ring. True by default. */
-  verifyOutgoing?: boolean;
-  /**
    * Cache of decoded alive messages, which several gossip nodes in one process can share. Absent: this node creates its own cache.
    */
   aliveCache?: AliveCache;
@@ -60,8 +53,7 @@ export class PacketCodec {
 
   /** Number of bytes that the label header and encryption add to a gossip packet. */
   get overhead(): number {
-    const sealed = this.#options.keyring && this.#options.verifyOutgoing !== false;
-    return this.#labelHeader.length + (sealed ? ENCRYPTION_OVERHEAD : 0);
+    return this.#labelHeader.length + (this.#options.keyring ? ENCRYPTION_OVERHEAD : 0);
   }
 
   /**
@@ -70,14 +62,12 @@ export class PacketCodec {
    */
   seal(messages: readonly Uint8Array[]): Uint8Array {
     let packet = join(messages);
-    const { keyring, compression, verifyOutgoing, random } = this.#options;
+    const { keyring, compression, random } = this.#options;
     if (compression) {
       const smaller = this.#compressor.compress(packet);
       if (smaller.length < packet.length) packet = smaller;
     }
-    if (keyring && verifyOutgoing !== false) {
-      packet = keyring.seal(packet, { nonce: random.bytes(12), aad: this.#aad });
-    }
+    if (keyring) packet = keyring.seal(packet, { nonce: random.bytes(12), aad: this.#aad });
     return this.#labelHeader.length > 0 ? concatBytes([this.#labelHeader, packet]) : packet;
   }
 
@@ -88,11 +78,11 @@ export class PacketCodec {
   open(packet: Uint8Array, visit: MessageVisitor): void {
     if (packet.length === 0) throw new DecodeError("packet", "it is empty");
     let message = this.#takeLabel(packet);
-    const { keyring, verifyIncoming } = this.#options;
+    const { keyring } = this.#options;
     if (keyring) {
       const opened = keyring.open(message, { aad: this.#aad });
-      if (opened !== undefined) message = opened.plaintext;
-      else if (verifyIncoming !== false) throw new DecodeError("packet", "no key in the keyring decrypts it");
+      if (opened === undefined) throw new DecodeError("packet", "no key in the keyring decrypts it");
+      message = opened.plaintext;
     }
     let start = 0;
     if (message.length >= CRC_HEAD && message[0] === MessageType.hasCrc) {

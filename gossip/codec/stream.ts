@@ -57,9 +57,9 @@ export class StreamCodec {
    * the primary key. A response must use the key of its request, so that a member that missed a key rotation can decrypt it.
    */
   seal(message: Uint8Array, options: { dialing: boolean; key?: Uint8Array }): Uint8Array {
-    const { keyring, compression, verifyOutgoing, random } = this.#options;
+    const { keyring, compression, random } = this.#options;
     let out = compression ? this.#compressor.compress(message) : message;
-    if (keyring && verifyOutgoing !== false) {
+    if (keyring) {
       const length = 1 + 12 + out.length + 16;
       const head = frameHead(length);
       const aad = concatBytes([head, this.#labelHeader.subarray(2)]);
@@ -70,7 +70,7 @@ export class StreamCodec {
 
   /** Key ring for sent messages; undefined if they are not encrypted. */
   get keyring(): Keyring | undefined {
-    return this.#options.verifyOutgoing === false ? undefined : this.#options.keyring;
+    return this.#options.keyring;
   }
 
   /** Encodes the error response to a stream that could not be decoded. */
@@ -99,9 +99,9 @@ export class StreamCodec {
       at = header;
     }
     if (at >= bytes.length) return undefined;
-    const { keyring, verifyIncoming } = this.#options;
+    const { keyring } = this.#options;
     if (bytes[at] === MessageType.encrypt) return this.#openFrame(bytes.subarray(at));
-    if (keyring && verifyIncoming !== false) {
+    if (keyring) {
       throw new DecodeError("stream", "encryption is configured but remote state is not encrypted");
     }
     const plain = bytes.subarray(at);

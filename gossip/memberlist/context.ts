@@ -53,34 +53,9 @@ export interface Delegate {
 }
 
 /** Memberlist's counters since the start of the node, for metrics. */
-export interface Counters {
-  packetsReceived: number;
-  packetsSent: number;
-  packetsBad: number;
-  bytesReceived: number;
-  bytesSent: number;
-  messagesReceived: number;
-  streamsDialed: number;
-  streamsServed: number;
-  streamsFailed: number;
-  streamsRefused: number;
-  probes: number;
-  probesFailed: number;
-  suspicions: number;
-  refutations: number;
-  deaths: number;
-  conflicts: number;
-  mergesRefused: number;
-  pushPulls: number;
-  acks: number;
-  nacks: number;
-  implausible: number;
-  eagerRounds: number;
-  broadcastsDropped: number;
-  limited: number;
-}
+export type Counters = ReturnType<typeof newCounters>;
 
-export function newCounters(): Counters {
+export function newCounters() {
   return {
     packetsReceived: 0,
     packetsSent: 0,

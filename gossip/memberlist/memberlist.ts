@@ -133,13 +133,7 @@ export class Memberlist {
   }
 
   /** Current sizes of internal collections, for metrics. */
-  get sizes(): {
-    nodes: number;
-    broadcasts: number;
-    pendingPings: number;
-    openStreams: number;
-    timers: number;
-  } {
+  get sizes() {
     return {
       nodes: this.#ctx.table.size,
       broadcasts: this.#gossiper.queue.size,

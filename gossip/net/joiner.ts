@@ -1,3 +1,4 @@
+import { untilAborted } from "../../runtime/lib/async.ts";
 import { backoffMs } from "../../runtime/lib/backoff.ts";
 import { retry } from "../../runtime/lib/retry.ts";
 import type { Endpoint } from "../endpoint.ts";
@@ -127,14 +128,8 @@ export class Joiner {
   }
 
   #pause(ms: number, signal: AbortSignal | undefined): Promise<void> {
-    const { promise, resolve, reject } = Promise.withResolvers<void>();
+    const { promise, resolve } = Promise.withResolvers<void>();
     const cancel = this.#options.clock.after(ms, resolve);
-    const abort = () => reject(signal?.reason);
-    if (signal?.aborted) abort();
-    else signal?.addEventListener("abort", abort, { once: true });
-    return promise.finally(() => {
-      cancel();
-      signal?.removeEventListener("abort", abort);
-    });
+    return untilAborted(promise, signal).finally(cancel);
   }
 }

@@ -42,10 +42,8 @@ export class UnauthenticatedConnections {
     if (this.#size >= this.max) this.evict();
     const own = () => close();
     const { address, network } = networkOf(from);
-    const ofNetwork = this.#byNetwork.get(network) ?? new Map();
-    this.#byNetwork.set(network, ofNetwork);
-    const ofAddress = ofNetwork.get(address) ?? new Set();
-    ofNetwork.set(address, ofAddress.add(own));
+    const ofNetwork = this.#byNetwork.getOrInsertComputed(network, () => new Map());
+    ofNetwork.getOrInsertComputed(address, () => new Set()).add(own);
     this.#size++;
     return () => this.#remove({ address, network }, own);
   }

@@ -1,13 +1,7 @@
 /** Counters of a Serf node since its start, for metrics. */
-export interface SerfCounters {
-  userEvents: number;
-  queries: number;
-  queryAnswers: number;
-  relays: number;
-  limited: number;
-}
+export type SerfCounters = ReturnType<typeof newSerfCounters>;
 
 /** Returns counters at zero. */
-export function newSerfCounters(): SerfCounters {
+export function newSerfCounters() {
   return { userEvents: 0, queries: 0, queryAnswers: 0, relays: 0, limited: 0 };
 }

@@ -49,6 +49,7 @@ const INTERNAL_PREFIX = "_serf_";
 
 /** Options for a query besides name and payload. */
 export interface QueryOptions {
+  /** Only members that match all filters respond. Absent: all members. */
   filters?: readonly QueryFilter[];
   /**
    * Whether to send the query only to the nodes that a filter names, each in one packet that may be lost.

@@ -99,8 +99,6 @@ export class SerfCore {
       keyring: options.keyring,
       label: options.label,
       compression: options.compression,
-      verifyIncoming: options.verifyIncoming,
-      verifyOutgoing: options.verifyOutgoing,
       aliveCache,
     });
     this.#reconnector = new Reconnector({
