@@ -390,7 +390,6 @@ export interface ContainerMetrics {
   exitCode?: number;
   /** Whether these are the final metrics of a task that has exited. */
   isLast: boolean;
-  cgroupVersion: 1 | 2;
   /** CPU time summed over all cores, in microseconds. */
   cpuUs: number;
   cpuUserUs: number;

@@ -1,5 +1,5 @@
 import { posix } from "node:path";
-import { ignoreMissing, writeAtomically } from "../lib/files.ts";
+import { unlessMissing, writeAtomically } from "../lib/files.ts";
 import { isWithin } from "../lib/paths.ts";
 import { commandLine } from "../lib/wording/command_line.ts";
 import { fileIdOf, type WritablePath, WriteHistory } from "./write_history.ts";
@@ -343,11 +343,7 @@ function allowedPort(entry: string): number | undefined {
 }
 
 function readLines(file: string): string[] {
-  try {
-    return Deno.readTextFileSync(file).split("\n").filter((line) => line !== "");
-  } catch (error) {
-    return ignoreMissing(error) ?? [];
-  }
+  return unlessMissing(() => Deno.readTextFileSync(file))?.split("\n").filter((line) => line !== "") ?? [];
 }
 
 function writeLines(file: string, lines: readonly string[]): Promise<void> {

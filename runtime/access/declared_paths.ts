@@ -1,4 +1,4 @@
-import { ignoreMissing, makeDirectory, writeAtomically } from "../lib/files.ts";
+import { makeDirectory, readJsonIfExists, writeAtomically } from "../lib/files.ts";
 
 /**
  * Maximum number of resolved paths that are stored for one mount whose host path contains symbolic links.
@@ -43,11 +43,7 @@ export class DeclaredPaths {
 
   /** Returns the host paths that were declared for this application, oldest first. */
   list(): DeclaredPath[] {
-    try {
-      return JSON.parse(Deno.readTextFileSync(this.#file));
-    } catch (error) {
-      return ignoreMissing(error) ?? [];
-    }
+    return readJsonIfExists(this.#file) ?? [];
   }
 
   /**

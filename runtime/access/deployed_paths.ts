@@ -1,6 +1,6 @@
 import { allowedPath, Allowlist, splitEntry } from "./allowlist.ts";
 import { DeclaredPaths } from "./declared_paths.ts";
-import { ignoreMissing, makeDirectory, writeAtomically } from "../lib/files.ts";
+import { makeDirectory, readJsonIfExists, writeAtomically } from "../lib/files.ts";
 
 /**
  * Lists the allowlist entries for host paths that root's deploys and jobs have given to an application on this
@@ -22,11 +22,7 @@ export class DeployedPaths {
   }
 
   list(): string[] {
-    try {
-      return JSON.parse(Deno.readTextFileSync(this.#file));
-    } catch (error) {
-      return ignoreMissing(error) ?? this.#inferred();
-    }
+    return readJsonIfExists(this.#file) ?? this.#inferred();
   }
 
   /** Adds entries. Call this before the allowlist changes. */

@@ -1,4 +1,4 @@
-import { ignoreMissing, writeAtomically } from "../lib/files.ts";
+import { readJsonIfExists, writeAtomically } from "../lib/files.ts";
 import { isWithin } from "../lib/paths.ts";
 
 /** A file or directory of this machine. */
@@ -45,11 +45,7 @@ export class WriteHistory {
   }
 
   list(): WritablePath[] {
-    try {
-      return JSON.parse(Deno.readTextFileSync(this.#file));
-    } catch (error) {
-      return ignoreMissing(error) ?? [];
-    }
+    return readJsonIfExists(this.#file) ?? [];
   }
 
   /**

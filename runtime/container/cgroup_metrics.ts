@@ -2,6 +2,7 @@ import { existsSync } from "node:fs";
 import type { ContainerMetrics, ContainerUsage } from "../engine.ts";
 import { sumOf, valueOf } from "../kernel/kernel_files.ts";
 import type { OpenFileCache } from "../kernel/open_file_cache.ts";
+import { unlessMissing } from "../lib/files.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
 
 /** Microseconds per clock tick, the unit of `cpuacct.stat`; fixed by the kernel's interface. */
@@ -43,7 +44,6 @@ export class CgroupMetrics {
     const peak = this.#optionalText(id, isUnified ? "memory.peak" : "memory.max_usage_in_bytes");
     return {
       ...this.#totals(id),
-      cgroupVersion: isUnified ? 2 : 1,
       cpuUserUs: isUnified ? valueOf(cpu, "user_usec") : valueOf(cpu, "user") * TICK_US,
       cpuKernelUs: isUnified ? valueOf(cpu, "system_usec") : valueOf(cpu, "system") * TICK_US,
       memoryPeakBytes: Number(peak) || undefined,
@@ -95,11 +95,6 @@ export class CgroupMetrics {
   }
 
   #optionalText(id: string, file: string): string {
-    try {
-      return this.#text(id, file);
-    } catch (error) {
-      if (!(error instanceof Deno.errors.NotFound)) throw error;
-      return "";
-    }
+    return unlessMissing(() => this.#text(id, file)) ?? "";
   }
 }

@@ -3,7 +3,7 @@ import type { Container } from "../../proto/gen/containerd/services/containers/v
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import type { RuntimeCatalog } from "../catalog/mod.ts";
 import { type ContainerdClient, DEFAULT_CALL_TIMEOUT_MS } from "../containerd/client.ts";
-import { isNotFound } from "../containerd/errors.ts";
+import { ignoreNotFound } from "../containerd/errors.ts";
 import type { TimeSlices } from "../deno/time_slices.ts";
 import type { Network } from "../network/contract.ts";
 import type { Shares } from "../volumes/shares.ts";
@@ -110,12 +110,7 @@ export async function findContainer(
   id: string,
   signal?: AbortSignal,
 ): Promise<Container | undefined> {
-  try {
-    return (await context.client.containers.get({ id }, { signal })).container;
-  } catch (error) {
-    if (isNotFound(error)) return undefined;
-    throw error;
-  }
+  return (await ignoreNotFound(context.client.containers.get({ id }, { signal })))?.container;
 }
 
 /** Returns containerd's records of all containers in the client's namespace. */
@@ -139,15 +134,10 @@ export async function findTask(
   signal?: AbortSignal,
 ): Promise<Process | undefined> {
   const endMs = performance.now() + HANG_MS;
-  try {
-    for (;;) {
-      const { process } = await context.client.tasks.get({ containerId: id }, { signal });
-      if (process?.status !== Status.UNKNOWN || performance.now() >= endMs) return process;
-      await sleep(QUERY_MS, signal);
-    }
-  } catch (error) {
-    if (isNotFound(error)) return undefined;
-    throw error;
+  for (;;) {
+    const { process } = await ignoreNotFound(context.client.tasks.get({ containerId: id }, { signal })) ?? {};
+    if (process?.status !== Status.UNKNOWN || performance.now() >= endMs) return process;
+    await sleep(QUERY_MS, signal);
   }
 }
 

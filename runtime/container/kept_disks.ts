@@ -94,11 +94,5 @@ export async function removeKeptDisks(context: DiskContext, options: { nowMs: nu
 }
 
 async function exists({ client, snapshotter }: DiskContext, key: string): Promise<boolean> {
-  try {
-    await client.snapshots.stat({ snapshotter, key });
-    return true;
-  } catch (error) {
-    if (isNotFound(error)) return false;
-    throw error;
-  }
+  return await ignoreNotFound(client.snapshots.stat({ snapshotter, key })) !== undefined;
 }

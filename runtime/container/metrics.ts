@@ -4,7 +4,7 @@ import * as v1 from "../../proto/gen/containerd/cgroups/v1/metrics_pb.ts";
 import * as v2 from "../../proto/gen/containerd/cgroups/v2/metrics_pb.ts";
 import { ProcessSchema, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { CRUN_RUNTIME, DEFAULT_RUNTIME } from "../catalog/mod.ts";
-import { isNotFound } from "../containerd/errors.ts";
+import { ignoreNotFound } from "../containerd/errors.ts";
 import type { ContainerMetrics, MetricsOptions } from "../engine.ts";
 import { cannot } from "../lib/errors.ts";
 import { VM_RUNTIME } from "../vm/selection.ts";
@@ -104,16 +104,13 @@ export class TaskMetrics {
     const options = { signal, timeoutMs: METRICS_TIMEOUT_MS };
     const isRunning = pid > 0 && processAgeMs(pid) !== undefined;
     // The id needs no escaping, because ids contain no characters that are special in containerd's filters.
-    const [{ metrics }, task] = await Promise.all([
-      client.tasks.metrics({ filters: [`id==${id}`] }, options).catch((error) => {
-        if (isNotFound(error)) return { metrics: [] };
-        throw error;
-      }),
+    const [response, task] = await Promise.all([
+      ignoreNotFound(client.tasks.metrics({ filters: [`id==${id}`] }, options)),
       isRunning
         ? create(ProcessSchema, { pid, status: Status.RUNNING })
         : findTask(this.#context, id, signal),
     ]);
-    const metric = metrics.find((each) => each.id === id);
+    const metric = response?.metrics.find((each) => each.id === id);
     // A task that is created but not started has used no resources yet. Return nothing, so that the caller
     // reports the last metrics of the container's previous task.
     if (task === undefined || task.status === Status.CREATED) return undefined;
@@ -154,7 +151,6 @@ function usageV1({ cpu, memory, blkio, pids, memoryOomControl }: v1.Metrics): Cg
   const io = (op: string) =>
     sum((blkio?.ioServiceBytesRecursive ?? []).filter((entry) => entry.op === op).map(({ value }) => value));
   return {
-    cgroupVersion: 1,
     cpuUs: nanosToMicros(cpu?.usage?.total),
     cpuUserUs: nanosToMicros(cpu?.usage?.user),
     cpuKernelUs: nanosToMicros(cpu?.usage?.kernel),
@@ -169,7 +165,6 @@ function usageV1({ cpu, memory, blkio, pids, memoryOomControl }: v1.Metrics): Cg
 
 function usageV2({ cpu, memory, io, pids, memoryEvents }: v2.Metrics): CgroupUsage {
   return {
-    cgroupVersion: 2,
     cpuUs: toNumber(cpu?.usageUsec),
     cpuUserUs: toNumber(cpu?.userUsec),
     cpuKernelUs: toNumber(cpu?.systemUsec),

@@ -35,7 +35,6 @@ Deno.test("metrics of cgroups v1 are parsed", () => {
       value: toBinary(v1.MetricsSchema, metrics),
     });
     assert.deepEqual(parseUsage(data), {
-      cgroupVersion: 1,
       cpuUs: 5_000,
       cpuUserUs: 3_000,
       cpuKernelUs: 2_000,
@@ -64,7 +63,6 @@ Deno.test("metrics of cgroups v2 are parsed, with and without the memory peak", 
     });
   const usage = parseUsage(data(metrics));
   assert.deepEqual(usage, {
-    cgroupVersion: 2,
     cpuUs: 5,
     cpuUserUs: 3,
     cpuKernelUs: 2,
@@ -202,7 +200,6 @@ Deno.test("metrics are read from the unified cgroup hierarchy", async () => {
     "ns/a/pids.current": "7\n",
   };
   const expected = {
-    cgroupVersion: 2,
     cpuUs: 70,
     cpuUserUs: 60,
     cpuKernelUs: 10,
@@ -234,7 +231,6 @@ Deno.test("metrics are read from the legacy cgroup hierarchies", async () => {
     "pids/ns/a/pids.current": "7\n",
   });
   assert.deepEqual(metrics, {
-    cgroupVersion: 1,
     cpuUs: 70,
     cpuUserUs: 30_000,
     cpuKernelUs: 20_000,

@@ -5,6 +5,7 @@
  */
 
 import type { Process } from "../../proto/gen/containerd/v1/types/task_pb.ts";
+import { ignoreNotFound } from "../containerd/errors.ts";
 import { taskEvents } from "../containerd/events.ts";
 import type { NetworkRules } from "../contract/network_rules.ts";
 import type { ReplacedMount } from "../contract/replaced_mounts.ts";
@@ -127,135 +128,109 @@ export class ContainerdEngine implements ContainerEngine {
   }
 
   create(spec: ContainerSpec, options: CreateOptions = {}): Promise<ContainerInfo> {
-    return this.#change("create", spec.id, {
-      signal: options.signal,
-      work: (signal) => new Creation(this.#context, spec, { ...options, signal }).run(),
-    });
+    return this.#change(
+      { verb: "create", id: spec.id, signal: options.signal },
+      (signal) => new Creation(this.#context, spec, { ...options, signal }).run(),
+    );
   }
 
   restart(
     id: string,
     options: RestartOptions = {},
   ): Promise<ContainerInfo> {
-    return this.#change("restart", id, {
-      signal: options.signal,
-      work: async (signal) => {
-        const { isDiskNew } = await restartContainer(this.#context, id, { ...options, signal });
-        return { ...await this.get(id), ...(isDiskNew && { isDiskNew }) };
-      },
+    return this.#change({ verb: "restart", id, signal: options.signal }, async (signal) => {
+      const { isDiskNew } = await restartContainer(this.#context, id, { ...options, signal });
+      return { ...await this.get(id), ...(isDiskNew && { isDiskNew }) };
     });
   }
 
   prepare(id: string, options: RestartOptions = {}): Promise<ContainerInfo> {
-    return this.#change("prepare", id, {
-      signal: options.signal,
-      work: async (signal) => {
-        await restartContainer(this.#context, id, { ...options, signal, isPrepared: true });
-        return await this.get(id);
-      },
+    return this.#change({ verb: "prepare", id, signal: options.signal }, async (signal) => {
+      await restartContainer(this.#context, id, { ...options, signal, isPrepared: true });
+      return await this.get(id);
     });
   }
 
   start(id: string, options: { signal?: AbortSignal } = {}): Promise<number> {
-    return this.#change("start", id, {
-      signal: options.signal,
-      work: async (signal) => {
-        const beganMs = performance.now();
-        const pid = await startTask(this.#context, id, signal);
-        // Return how long the container's process had existed before this call started it, in milliseconds.
-        // That is the process's current age minus the duration of this call.
-        return Math.max(0, Math.round((processAgeMs(pid) ?? 0) - (performance.now() - beganMs)));
-      },
+    return this.#change({ verb: "start", id, signal: options.signal }, async (signal) => {
+      const beganMs = performance.now();
+      const pid = await startTask(this.#context, id, signal);
+      // Return how long the container's process had existed before this call started it, in milliseconds.
+      // That is the process's current age minus the duration of this call.
+      return Math.max(0, Math.round((processAgeMs(pid) ?? 0) - (performance.now() - beganMs)));
     });
   }
 
   suspend(id: string, options: { signal?: AbortSignal } = {}): Promise<string | undefined> {
-    return this.#change("suspend", id, {
-      signal: options.signal,
-      work: async (signal) => {
-        const { vm, status, pid } = await this.get(id);
-        if (vm === undefined) return "it is not a virtual machine";
-        if (status !== "running" && status !== "suspended") return "it is not running";
-        return await this.#context.vms.suspend(id, { pid, signal });
-      },
+    return this.#change({ verb: "suspend", id, signal: options.signal }, async (signal) => {
+      const { vm, status, pid } = await this.get(id);
+      if (vm === undefined) return "it is not a virtual machine";
+      if (status !== "running" && status !== "suspended") return "it is not running";
+      return await this.#context.vms.suspend(id, { pid, signal });
     });
   }
 
   wake(id: string, options: RestartOptions = {}): Promise<string | undefined> {
-    return this.#change("wake", id, {
-      signal: options.signal,
-      work: async (signal) => {
-        const { status, pid } = await this.get(id);
-        if (status === "running") return undefined;
-        if (status !== "suspended") return "its virtual machine has exited";
-        return await this.#context.vms.resume(id, { ...options, pid, signal });
-      },
+    return this.#change({ verb: "wake", id, signal: options.signal }, async (signal) => {
+      const { status, pid } = await this.get(id);
+      if (status === "running") return undefined;
+      if (status !== "suspended") return "its virtual machine has exited";
+      return await this.#context.vms.resume(id, { ...options, pid, signal });
     });
   }
 
   end(id: string, options: { graceMs: number; signal?: AbortSignal }): Promise<void> {
-    return this.#change("end", id, {
-      signal: options.signal,
-      work: async (signal) => {
-        const { record: { stopSignal } } = await this.#find("end", id);
-        const beforeDelete = ({ pid }: Process) => this.#metrics.keepLast(id, pid);
-        await endTask(this.#context, id, { stopSignal, graceMs: options.graceMs, beforeDelete, signal });
-      },
+    return this.#change({ verb: "end", id, signal: options.signal }, async (signal) => {
+      const { record: { stopSignal } } = await this.#find("end", id);
+      const beforeDelete = ({ pid }: Process) => this.#metrics.keepLast(id, pid);
+      await endTask(this.#context, id, { stopSignal, graceMs: options.graceMs, beforeDelete, signal });
     });
   }
 
   retire(id: string, options: { signal?: AbortSignal } = {}): Promise<void> {
-    return this.#change("retire", id, {
-      signal: options.signal,
-      work: async (signal) => {
-        const found = await this.#find("retire", id);
-        await retireContainer(this.#context, id, { ...found, signal });
-      },
+    return this.#change({ verb: "retire", id, signal: options.signal }, async (signal) => {
+      const found = await this.#find("retire", id);
+      await retireContainer(this.#context, id, { ...found, signal });
     });
   }
 
   remove(id: string, options: RemoveOptions = {}): Promise<void> {
-    return this.#change("remove", id, {
-      signal: options.signal,
-      work: (signal) => removeContainer(this.#context, id, { ...options, signal }),
-    });
+    return this.#change(
+      { verb: "remove", id, signal: options.signal },
+      (signal) => removeContainer(this.#context, id, { ...options, signal }),
+    );
   }
 
   pause(id: string, options: { signal?: AbortSignal } = {}): Promise<void> {
-    return this.#change("pause", id, {
-      signal: options.signal,
-      work: async (signal) => {
-        const { status } = await this.get(id);
-        if (status !== "running") {
-          throw cannot(`pause container "${id}"`, "precondition", "it is not running");
-        }
-        this.#pauseCleanup.add(id);
-        const { client, io } = this.#context;
-        // Do not pause while an exec process is starting. The shim of containerd 1.6.20 has been seen to hang
-        // during a pause.
-        await io.betweenExecStarts(id, () => pauseTask(client, id, { signal }), signal);
-      },
+    return this.#change({ verb: "pause", id, signal: options.signal }, async (signal) => {
+      const { status } = await this.get(id);
+      if (status !== "running") {
+        throw cannot(`pause container "${id}"`, "precondition", "it is not running");
+      }
+      this.#pauseCleanup.add(id);
+      const { client, io } = this.#context;
+      // Do not pause while an exec process is starting. The shim of containerd 1.6.20 has been seen to hang
+      // during a pause.
+      await io.betweenExecStarts(id, () => pauseTask(client, id, { signal }), signal);
     });
   }
 
   resume(id: string): Promise<{ wasRunning: boolean }> {
-    return this.#change("resume", id, {
-      work: async (signal) => {
-        const { status } = await this.get(id).catch(async (error) => {
-          if (error instanceof RuntimeError && error.code === "not-found") {
-            await this.#pauseCleanup.remove(id);
-          }
-          throw error;
-        });
-        // A container also gets the status `no-task` if its task exists but containerd's shim does not
-        // respond. That task may be paused, so try to resume it as if it had the status `paused`.
-        const isSilent = status === "no-task" && await findTask(this.#context, id, signal) !== undefined;
-        if (status === "paused" || isSilent) {
-          await this.#context.client.tasks.resume({ containerId: id }, { signal });
+    return this.#change({ verb: "resume", id }, async (signal) => {
+      const { status } = await this.get(id).catch(async (error) => {
+        if (error instanceof RuntimeError && error.code === "not-found") {
+          await this.#pauseCleanup.remove(id);
         }
-        await this.#pauseCleanup.remove(id);
-        return { wasRunning: status === "running" };
-      },
+        throw error;
+      });
+      // A container also gets the status `no-task` if its task exists but containerd's shim does not
+      // respond. That task may be paused, so try to resume it as if it had the status `paused`.
+      const isSilent = status === "no-task" && await findTask(this.#context, id, signal) !== undefined;
+      if (status === "paused" || isSilent) {
+        await this.#context.client.tasks.resume({ containerId: id }, { signal });
+      }
+      await this.#pauseCleanup.remove(id);
+      return { wasRunning: status === "running" };
     });
   }
 
@@ -346,41 +321,32 @@ export class ContainerdEngine implements ContainerEngine {
   }
 
   setLabels(id: string, labels: Record<string, string>): Promise<void> {
-    return this.#change("label", id, {
-      work: async (signal) => {
-        const { container } = await this.#find("label", id);
-        await updateLabels(this.#context, id, { labels, container, signal });
-        if (LOG_OWNER_LABEL in labels) await this.#context.io.nameLog(id, labels);
-      },
+    return this.#change({ verb: "label", id }, async (signal) => {
+      const { container } = await this.#find("label", id);
+      await updateLabels(this.#context, id, { labels, container, signal });
+      if (LOG_OWNER_LABEL in labels) await this.#context.io.nameLog(id, labels);
     });
   }
 
   changeSources(id: string, change: Parameters<ContainerEngine["changeSources"]>[1]): Promise<void> {
-    return this.#change("change the mounts of", id, {
-      work: async (signal) => {
-        const found = await this.#find("change the mounts of", id);
-        await changeSources(this.#context, { ...found, ...change, signal });
-      },
+    return this.#change({ verb: "change the mounts of", id }, async (signal) => {
+      const found = await this.#find("change the mounts of", id);
+      await changeSources(this.#context, { ...found, ...change, signal });
     });
   }
 
   setNetworkRules(id: string, rules: NetworkRules | undefined): Promise<void> {
-    return this.#change("set network rules of", id, {
-      work: async (signal) => {
-        const { record } = await this.#find("set network rules of", id);
-        // Store the network rules in the container's labels before applying them, so that a restart applies
-        // them even if `setRules` fails.
-        await updateLabels(this.#context, id, {
-          labels: recordLabels({ networkRules: rules ?? null }),
-          signal,
-        });
-        try {
-          await this.#context.network.setRules(id, rules);
-        } catch (error) {
-          if (!(error instanceof RuntimeError && error.code === "not-found")) throw error;
-        }
-        await this.#renewResolvers(id, { ...record, networkRules: rules ?? null }, await readHostResolvers());
-      },
+    return this.#change({ verb: "set network rules of", id }, async (signal) => {
+      const { record } = await this.#find("set network rules of", id);
+      // Store the network rules in the container's labels before applying them, so that a restart applies
+      // them even if `setRules` fails.
+      await updateLabels(this.#context, id, {
+        labels: recordLabels({ networkRules: rules ?? null }),
+        signal,
+      });
+
+      await ignoreNotFound(this.#context.network.setRules(id, rules));
+      await this.#renewResolvers(id, { ...record, networkRules: rules ?? null }, await readHostResolvers());
     });
   }
 
@@ -507,17 +473,17 @@ export class ContainerdEngine implements ContainerEngine {
 
   /** Runs an operation on a container while its id is locked. Converts all errors to RuntimeErrors. */
   async #change<T>(
-    verb: string,
-    id: string,
-    options: { signal?: AbortSignal; work: (signal: AbortSignal) => Promise<T> },
+    operation: { verb: string; id: string; signal?: AbortSignal },
+    work: (signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
+    const { verb, id } = operation;
     checkId(verb, id);
-    using scope = new AbortScope([this.#stopped.signal, options.signal]);
+    using scope = new AbortScope([this.#stopped.signal, operation.signal]);
     const { signal } = scope;
     using _pause = this.#context.network.pause();
     try {
       signal.throwIfAborted();
-      return await this.#mutex.run(id, () => options.work(signal), { signal });
+      return await this.#mutex.run(id, () => work(signal), { signal });
     } catch (error) {
       if (error instanceof RuntimeError && !signal.aborted) throw error;
       if (signal.aborted) throw cannot(`${verb} container "${id}"`, "canceled", "canceled", { cause: error });

@@ -1,6 +1,6 @@
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { DEFAULT_CALL_TIMEOUT_MS, inLease } from "../containerd/client.ts";
-import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
+import { ignoreNotFound } from "../containerd/errors.ts";
 import { prepareWithRetry, retryWhileUnavailable } from "../containerd/retries.ts";
 import { layerDirectory, syncLayerName } from "../image/unpack.ts";
 import { cannot, RuntimeError } from "../lib/errors.ts";
@@ -116,13 +116,9 @@ export async function findSnapshot(
   signal?: AbortSignal,
 ): Promise<Mount[] | undefined> {
   const { client, snapshotter } = context;
-  let mounts: Mount[];
-  try {
-    ({ mounts } = await client.snapshots.mounts({ snapshotter, key: snapshotKey(id) }, { signal }));
-  } catch (error) {
-    if (isNotFound(error)) return undefined;
-    throw error;
-  }
+  const { mounts } =
+    await ignoreNotFound(client.snapshots.mounts({ snapshotter, key: snapshotKey(id) }, { signal })) ?? {};
+  if (mounts === undefined) return undefined;
   for (const path of mounts.flatMap(({ options }) => options.flatMap(writableDirectory))) {
     if (await isDirectory(path)) continue;
     const reason = `it is damaged, "${path}" is missing`;

@@ -3,11 +3,12 @@ import type { CreateTaskRequestSchema } from "../../proto/gen/containerd/service
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { NO_TIMEOUT } from "../containerd/client.ts";
-import { isNotFound } from "../containerd/errors.ts";
+import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
 import { retryWhileUnavailable } from "../containerd/retries.ts";
 import { sleep } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { cannot, isUncertain, RuntimeError } from "../lib/errors.ts";
+import { removeAll } from "../lib/files.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
 import { GUEST_SYNC_MS, type VirtualMachines } from "../vm/mod.ts";
 import { type EngineContext, findTask, isAlive } from "./context.ts";
@@ -190,12 +191,7 @@ async function removeBundle(path: string): Promise<void> {
   }
   const [mounted] = await mountsBelow(path);
   if (mounted !== undefined) throw cannot(`remove "${path}"`, "failed", `"${mounted}" is still mounted`);
-  try {
-    await Deno.remove(path, { recursive: true });
-  } catch (error) {
-    // NotFound means that containerd has removed the directory in the meantime.
-    if (!(error instanceof Deno.errors.NotFound)) throw error;
-  }
+  await removeAll(path); // containerd may have removed the directory in the meantime
 }
 
 async function mountsBelow(path: string): Promise<string[]> {
@@ -266,11 +262,7 @@ async function stopProcess(
 }
 
 async function waitForExit(context: TaskContext, id: string, signal: AbortSignal): Promise<void> {
-  try {
-    await context.client.tasks.wait({ containerId: id }, { timeoutMs: NO_TIMEOUT, signal });
-  } catch (error) {
-    if (!isNotFound(error)) throw error;
-  }
+  await ignoreNotFound(context.client.tasks.wait({ containerId: id }, { timeoutMs: NO_TIMEOUT, signal }));
 }
 
 async function kill(

@@ -6,6 +6,7 @@ import type { ResolvedRuntime } from "../catalog/mod.ts";
 import { anyMessage } from "../containerd/any.ts";
 import type { RamFile } from "../engine.ts";
 import { cannot } from "../lib/errors.ts";
+import { unlessMissing } from "../lib/files.ts";
 import type { ContainerNetwork } from "../network/contract.ts";
 import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
 import { checkUserIds, inUserNamespace } from "../userns/oci_spec.ts";
@@ -245,12 +246,8 @@ export class TaskNamespace implements AsyncDisposable {
     if (this.#firstHostId === undefined || terminal) return;
     const owner = this.#firstHostId + this.#user;
     for (const output of [1, 2]) {
-      try {
-        Deno.chownSync(`/proc/${pid}/fd/${output}`, owner, owner);
-      } catch (error) {
-        // Ignore NotFound. It means that the process was killed, which the start of the task reports later.
-        if (!(error instanceof Deno.errors.NotFound)) throw error;
-      }
+      // Ignore NotFound. It means that the process was killed, which the start of the task reports later.
+      unlessMissing(() => Deno.chownSync(`/proc/${pid}/fd/${output}`, owner, owner));
     }
   }
 

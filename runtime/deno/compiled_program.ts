@@ -2,7 +2,7 @@ import EventEmitter from "node:events";
 import { basename } from "node:path";
 import { fileURLToPath } from "node:url";
 import { Script } from "node:vm";
-import { writeAtomically } from "../lib/files.ts";
+import { unlessMissing, writeAtomically } from "../lib/files.ts";
 import { lazyModule, runCommonJs } from "./lazy_modules.ts";
 import { lightModule } from "./light_modules.ts";
 
@@ -23,7 +23,7 @@ export function runCompiled<Exports>(
   sourceFile: URL,
   codeFile: URL,
 ): { exports: Exports; storeCode?: () => Promise<void> } {
-  const cachedData = readIfExists(codeFile);
+  const cachedData = unlessMissing(() => Deno.readFileSync(codeFile));
   // Use only the base name, because V8 stores the name in the code cache, and a directory would make builds
   // irreproducible.
   const filename = basename(sourceFile.pathname);
@@ -40,13 +40,4 @@ function requireModule(id: string): unknown {
   // Libraries test for optional packages by catching this error, as `ws` does for `bufferutil`.
   if (!id.startsWith("node:")) throw new Error(`Cannot load "${id}": it is not part of the bundle`);
   return LOADED[id] ?? (SUBSTITUTED.includes(id) ? lightModule(id) : lazyModule(id));
-}
-
-function readIfExists(file: URL): Uint8Array | undefined {
-  try {
-    return Deno.readFileSync(file);
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return undefined;
-    throw error;
-  }
 }

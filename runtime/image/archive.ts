@@ -5,7 +5,7 @@ import { createGunzip, createZstdDecompress } from "node:zlib";
 import { extract } from "tar-stream";
 import { CHUNK_BYTES } from "../lib/chunks.ts";
 import { cannot, RuntimeError } from "../lib/errors.ts";
-import { mapError } from "../lib/streams.ts";
+import { concatBytes, mapError } from "../lib/streams.ts";
 
 /** An entry of an image archive. */
 export type ArchiveEntry =
@@ -95,10 +95,7 @@ async function firstBytes(input: AsyncIterator<Uint8Array>): Promise<Uint8Array>
   while (bytes.length < 4) {
     const { value, done } = await input.next();
     if (done) break;
-    const joined = new Uint8Array(bytes.length + value.length);
-    joined.set(bytes);
-    joined.set(value, bytes.length);
-    bytes = joined;
+    bytes = concatBytes([bytes, value]);
   }
   return bytes;
 }

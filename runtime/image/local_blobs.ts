@@ -181,9 +181,7 @@ export class Downloads {
   plan(blobs: Iterable<Pick<Descriptor, "digest" | "size">>): Disposable {
     const planned = new Map(Array.from(blobs, ({ digest, size }) => [digest, size]));
     for (const [digest, size] of planned) {
-      const download = this.#blobs.get(digest) ?? new MutableDownload(size);
-      download.pulls++;
-      this.#blobs.set(digest, download);
+      this.#blobs.getOrInsertComputed(digest, () => new MutableDownload(size)).pulls++;
     }
     return {
       [Symbol.dispose]: () => {

@@ -1,7 +1,7 @@
 import { Buffer } from "node:buffer";
 import { createHash, type KeyObject } from "node:crypto";
 import type { ContainerdClient } from "../containerd/client.ts";
-import { isNotFound } from "../containerd/errors.ts";
+import { ignoreNotFound } from "../containerd/errors.ts";
 import { AbortScope } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { Endpoint } from "./endpoints.ts";
@@ -140,14 +140,9 @@ async function keptSignatures(
   image: SignedImage,
   { client, signal }: SignatureCheckOptions,
 ): Promise<ImageSignature[]> {
-  try {
-    const { info } = await client.content.info({ digest: image.digest }, { signal });
-    const labels = Object.entries(info?.labels ?? {});
-    return labels.filter(([key]) => key.startsWith(labelPrefix(image))).map(([, text]) => decode(text));
-  } catch (error) {
-    if (isNotFound(error)) return [];
-    throw error;
-  }
+  const { info } = await ignoreNotFound(client.content.info({ digest: image.digest }, { signal })) ?? {};
+  const labels = Object.entries(info?.labels ?? {});
+  return labels.filter(([key]) => key.startsWith(labelPrefix(image))).map(([, text]) => decode(text));
 }
 
 function encode({ payload, payloadType, signature }: ImageSignature): string {

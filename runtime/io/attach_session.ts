@@ -139,8 +139,7 @@ export class AttachedSessions {
   readonly #sessions = new Map<string, Set<AttachSession>>();
 
   add(id: string, session: AttachSession): AttachSession {
-    const sessions = this.#sessions.get(id) ?? new Set();
-    this.#sessions.set(id, sessions.add(session));
+    const sessions = this.#sessions.getOrInsertComputed(id, () => new Set()).add(session);
     void session.drained.then(() => {
       sessions.delete(session);
       if (sessions.size === 0) this.#sessions.delete(id);

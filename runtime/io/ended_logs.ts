@@ -1,8 +1,7 @@
 import { diskLevelOf } from "../kernel/disk_level.ts";
 import type { ContainerLog, FoundLog } from "../engine.ts";
-import { ignoreMissing } from "../lib/files.ts";
+import { ignoreMissing, unlessMissing } from "../lib/files.ts";
 import { KeyedLock } from "../lib/locks.ts";
-import type { Log } from "../lib/log.ts";
 import { errorFromIo, makePrivateDirectory, namesIn } from "./io_error.ts";
 import { basePathOf, createdMsOf, LogFile, timesPathOf } from "./log_file.ts";
 import { formatLogOwner, type LogLimits, type LogOwner, parseLogOwner } from "../contract/logs.ts";
@@ -40,16 +39,14 @@ interface KeptLog extends ContainerLog {
  */
 export class EndedLogs {
   readonly #dir: string;
-  readonly #log: Log;
   readonly #logLimits: LogLimits;
   readonly #limits: Partial<RetentionLimits>;
   readonly #logs = new Set<KeptLog>();
   /** Serializes file operations per container id. */
   readonly #locks = new KeyedLock();
 
-  constructor(dir: string, options: { logLimits: LogLimits; log: Log; limits?: Partial<RetentionLimits> }) {
+  constructor(dir: string, options: { logLimits: LogLimits; limits?: Partial<RetentionLimits> }) {
     this.#dir = dir;
-    this.#log = options.log;
     this.#logLimits = options.logLimits;
     this.#limits = options.limits ?? {};
   }
@@ -186,14 +183,6 @@ async function moveLog(from: string, to: string): Promise<void> {
  * logs are sparse files whose length is misleading.
  */
 function diskBytes(...paths: string[]): number {
-  let bytes = 0;
-  for (const path of paths) {
-    try {
-      const { blocks, size } = Deno.statSync(path);
-      bytes += blocks === null ? size : blocks * BLOCK_BYTES;
-    } catch (error) {
-      ignoreMissing(error);
-    }
-  }
-  return bytes;
+  const files = paths.flatMap((path) => unlessMissing(() => Deno.statSync(path)) ?? []);
+  return files.reduce((sum, { blocks, size }) => sum + (blocks === null ? size : blocks * BLOCK_BYTES), 0);
 }

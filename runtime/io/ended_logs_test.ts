@@ -2,7 +2,6 @@ import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
 import { DEADLINE_MS } from "../../tests/support/until.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
-import { silentLog } from "../lib/log.ts";
 import { ContainerIo } from "./mod.ts";
 import { EndedLogs } from "./ended_logs.ts";
 import { LOG_OWNER_LABEL } from "../contract/logs.ts";
@@ -10,7 +9,7 @@ import { ENDED_LOG_MS, type RetentionLimits } from "./log_retention.ts";
 import { readLog } from "./log_reader.ts";
 import { text } from "./testing.ts";
 
-const OPTIONS = { logLimits: { maxBytes: 1 << 20, maxFiles: 1 }, log: silentLog };
+const OPTIONS = { logLimits: { maxBytes: 1 << 20, maxFiles: 1 } };
 
 class Bench implements AsyncDisposable {
   private constructor(readonly dir: string, readonly logs: EndedLogs) {}
@@ -23,8 +22,8 @@ class Bench implements AsyncDisposable {
   }
 
   /** Returns what an agent finds after a restart. */
-  async reopen(log = silentLog): Promise<Bench> {
-    const logs = new EndedLogs(`${this.dir}/ended`, { ...OPTIONS, log });
+  async reopen(): Promise<Bench> {
+    const logs = new EndedLogs(`${this.dir}/ended`, OPTIONS);
     await logs.start();
     return new Bench(this.dir, logs);
   }

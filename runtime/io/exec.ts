@@ -6,6 +6,7 @@ import { anyJson, RUNTIME_PROCESS_TYPE_URL } from "../containerd/any.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import type { ExecOptions } from "../engine.ts";
 import { cannot, reasonOf, RuntimeError } from "../lib/errors.ts";
+import { removeAll } from "../lib/files.ts";
 import type { KeyedLock } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import { execStartError } from "./exec_error.ts";
@@ -263,12 +264,9 @@ function processOf({ id, spec: encoded }: Container): ProcessSpec {
 
 /** Removes the directory of an exec process. A failure is logged, not thrown. */
 export async function removeDirectory(path: string, log: Log): Promise<void> {
-  try {
-    await Deno.remove(path, { recursive: true });
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return;
-    log.warn("cannot remove a directory", { path, error: String(error) });
-  }
+  await removeAll(path).catch((error) =>
+    log.warn("cannot remove a directory", { path, error: String(error) })
+  );
 }
 
 /** Maximum time to wait for a killed process to exit, in milliseconds. */

@@ -100,7 +100,7 @@ export class ContainerIo implements AsyncDisposable {
   constructor(options: ContainerIoOptions) {
     this.#options = options;
     const { endedLogDir, linkDir, limits: logLimits, log } = options;
-    if (endedLogDir !== undefined) this.#ended = new EndedLogs(endedLogDir, { logLimits, log });
+    if (endedLogDir !== undefined) this.#ended = new EndedLogs(endedLogDir, { logLimits });
     if (linkDir !== undefined) this.#links = new LogLinks(linkDir, log);
     this.#rotator = new LogRotator({
       files: () => this.#files.values(),

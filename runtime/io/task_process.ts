@@ -1,6 +1,6 @@
 import type { Process } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { type ContainerdClient, NO_TIMEOUT } from "../containerd/client.ts";
-import { isNotFound } from "../containerd/errors.ts";
+import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
 import type { WindowSize } from "../engine.ts";
 import { AbortScope, sleep } from "../lib/async.ts";
 import { backoffMs } from "../lib/backoff.ts";
@@ -43,11 +43,7 @@ export class TaskProcess {
    * RuntimeError.
    */
   async state(signal?: AbortSignal): Promise<Process | undefined> {
-    try {
-      return (await this.#client.tasks.get(this.#name(), { signal })).process;
-    } catch (error) {
-      if (!isNotFound(error)) throw error;
-    }
+    return (await ignoreNotFound(this.#client.tasks.get(this.#name(), { signal })))?.process;
   }
 
   /**
@@ -72,11 +68,7 @@ export class TaskProcess {
     if (!Number.isInteger(signalNumber) || signalNumber < 1 || signalNumber > 64) {
       throw cannot(`signal "${this.containerId}"`, "invalid", `no signal has number ${signalNumber}`);
     }
-    try {
-      await this.#client.tasks.kill({ ...this.#name(), signal: signalNumber });
-    } catch (error) {
-      if (!isNotFound(error) && !hasEnded(error)) throw error;
-    }
+    await this.#client.tasks.kill({ ...this.#name(), signal: signalNumber }).catch(ignoreEnded);
   }
 
   /** Sets the size of the process's terminal. Throws RuntimeError. */
@@ -87,20 +79,14 @@ export class TaskProcess {
         throw cannot(`resize the terminal of "${this.containerId}"`, "invalid", reason);
       }
     }
-    try {
-      await this.#client.tasks.resizePty({ ...this.#name(), width: window.columns, height: window.rows });
-    } catch (error) {
-      if (!isNotFound(error) && !hasEnded(error)) throw error;
-    }
+    await this.#client.tasks.resizePty({ ...this.#name(), width: window.columns, height: window.rows }).catch(
+      ignoreEnded,
+    );
   }
 
   /** Closes the shim's end of the process's stdin. The process reads end of file once all other writers have closed theirs. */
   async closeStdin(): Promise<void> {
-    try {
-      await this.#client.tasks.closeIO({ ...this.#name(), stdin: true });
-    } catch (error) {
-      if (!isNotFound(error) && !hasEnded(error)) throw error;
-    }
+    await this.#client.tasks.closeIO({ ...this.#name(), stdin: true }).catch(ignoreEnded);
   }
 
   /**
@@ -142,4 +128,9 @@ function hasEnded(error: unknown): boolean {
       .test(
         error.message,
       );
+}
+
+/** Error handler that ignores the error if the process has exited or is gone, and throws any other error again. */
+function ignoreEnded(error: unknown): void {
+  if (!isNotFound(error) && !hasEnded(error)) throw error;
 }

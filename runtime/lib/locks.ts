@@ -3,6 +3,7 @@
  * of a single caller. If you need none of these, use the `Mutex` of `async-mutex`.
  */
 
+import { untilAborted } from "./async.ts";
 import { cannot } from "./errors.ts";
 
 /** Keys recorded by {@linkcode KeyedLock.watch}. Disposal stops the recording. */
@@ -78,15 +79,9 @@ export class KeyedLock {
 
 async function settledOrAborted(before: Promise<void>, key: string, signal?: AbortSignal): Promise<void> {
   if (signal === undefined) return await before;
-  const { promise: aborted, reject } = Promise.withResolvers<never>();
-  const onAbort = () => reject(cannot(`wait for "${key}"`, "canceled", "canceled", { cause: signal.reason }));
-  if (signal.aborted) onAbort();
-  signal.addEventListener("abort", onAbort, { once: true });
-  try {
-    await Promise.race([aborted, before]);
-  } finally {
-    signal.removeEventListener("abort", onAbort);
-  }
+  await untilAborted(before, signal).catch(() => {
+    throw cannot(`wait for "${key}"`, "canceled", "canceled", { cause: signal.reason });
+  });
 }
 
 /**

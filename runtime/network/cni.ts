@@ -1,5 +1,6 @@
 import type { RunCommand } from "../lib/command.ts";
 import { cannot, RuntimeError } from "../lib/errors.ts";
+import { findProgram } from "../lib/programs.ts";
 import { CONTAINER_INTERFACE, newVethName } from "./interface_names.ts";
 import { type AddressRange, addressRanges } from "./freed_addresses.ts";
 import type { Subnet } from "./subnet.ts";
@@ -73,17 +74,8 @@ export class CniDriver {
    * has it.
    */
   find(type: string): string {
-    for (const dir of this.options.cniPath) {
-      const path = `${dir}/${type}`;
-      try {
-        const info = Deno.statSync(path);
-        if (info.isFile && ((info.mode ?? 0) & 0o111) !== 0) return path;
-      } catch (error) {
-        if (!(error instanceof Deno.errors.NotFound) && !(error instanceof Deno.errors.NotADirectory)) {
-          throw error;
-        }
-      }
-    }
+    const path = findProgram(type, this.options.cniPath);
+    if (path !== undefined) return path;
     const reason = `it is not in ${
       this.options.cniPath.join(", ") || "an empty CNI path"
     }; install the package containernetworking-plugins`;

@@ -233,13 +233,8 @@ export class HostNetwork {
 
   /** Returns the separate nft table for one purpose, such as "private". `name` is a word in lower case. */
   table(name: string): Table {
-    if (!this.#tables.has(name)) {
-      this.#tables.set(
-        name,
-        new ManagedTable({ table: `${tableName(this.#state.subnet)}_${name}`, run: this.#run }),
-      );
-    }
-    return this.#tables.get(name)!;
+    const table = `${tableName(this.#state.subnet)}_${name}`;
+    return this.#tables.getOrInsertComputed(name, () => new ManagedTable({ table, run: this.#run }));
   }
 
   /**

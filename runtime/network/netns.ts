@@ -1,4 +1,4 @@
-import { ignoreMissing } from "../lib/files.ts";
+import { ignoreMissing, unlessMissing } from "../lib/files.ts";
 import { IDS_PER_CONTAINER } from "../userns/id_ranges.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
 
@@ -69,13 +69,7 @@ export class NetnsDriver {
    * it.
    */
   exists(id: string): boolean {
-    try {
-      Deno.lstatSync(this.path(id));
-      return true;
-    } catch (error) {
-      if (error instanceof Deno.errors.NotFound) return false;
-      throw error;
-    }
+    return unlessMissing(() => Deno.lstatSync(this.path(id))) !== undefined;
   }
 
   /** Reports whether a container's namespace is mounted at its path. After a crash or a reboot, the path may be a plain file. */

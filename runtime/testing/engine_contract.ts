@@ -253,7 +253,6 @@ const CONTRACT: Readonly<Record<string, (under: EngineUnderTest) => Promise<void
     assert.ok((next.memoryPeakBytes ?? next.memoryBytes) >= next.memoryBytes);
     const counted = await engine.metrics(a, { pid, runtime: "runc" });
     const last = await engine.metrics(a);
-    assert.equal(counted.cgroupVersion, last.cgroupVersion);
     for (
       const name of ["cpuUs", "cpuUserUs", "cpuKernelUs", "ioReadBytes", "ioWriteBytes", "oomKills"] as const
     ) {

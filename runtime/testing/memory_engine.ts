@@ -704,7 +704,6 @@ function memoryMetrics(
     pid,
     ...(exitedAtMs === undefined ? { ageMs } : { exitCode }),
     isLast: exitedAtMs !== undefined,
-    cgroupVersion: 1,
     cpuUs: runMs * 500,
     cpuUserUs: runMs * 400,
     cpuKernelUs: runMs * 100,

@@ -1,6 +1,6 @@
 import { existsSync } from "node:fs";
 import { sleep } from "../lib/async.ts";
-import { ignoreMissing } from "../lib/files.ts";
+import { ignoreMissing, unlessMissing } from "../lib/files.ts";
 
 /**
  * Maximum number of bytes that are read from a file that the supervisor script has written. The rest is
@@ -98,13 +98,10 @@ export class VmState {
 
   /** Returns the complete lines at the beginning of a file, with everything but printable ASCII removed. */
   #lines(name: string): string[] {
-    try {
-      using file = Deno.openSync(`${this.dir}/${name}`);
-      const buffer = new Uint8Array(MAX_REPORT_BYTES);
-      const text = new TextDecoder().decode(buffer.subarray(0, file.readSync(buffer) ?? 0));
-      return text.replace(/[^\n -~]/g, "").split("\n").slice(0, -1);
-    } catch (error) {
-      return ignoreMissing(error) ?? [];
-    }
+    using file = unlessMissing(() => Deno.openSync(`${this.dir}/${name}`));
+    if (file === undefined) return [];
+    const buffer = new Uint8Array(MAX_REPORT_BYTES);
+    const text = new TextDecoder().decode(buffer.subarray(0, file.readSync(buffer) ?? 0));
+    return text.replace(/[^\n -~]/g, "").split("\n").slice(0, -1);
   }
 }
