@@ -11,7 +11,7 @@ import { bareToken } from "../../runtime/lib/text_files/credentials.ts";
 import { exitCode, type Finish, UsageError } from "../exit.ts";
 import type { Io } from "../io.ts";
 import { parseHostPort } from "../parse/host_port.ts";
-import { parseStopTimeout, parseWorkloadId } from "../parse/values.ts";
+import { orUsageError, parseStopTimeout, parseWorkloadId } from "../parse/values.ts";
 import { onlyFlag, repeatable } from "./settings.ts";
 
 /** Infers the type of a command's parsed options. `Add` is the type of the function that adds them to the command. */
@@ -295,11 +295,7 @@ export function workloadCommand(parent: Command, name: string) {
  */
 export function requireId(given: string | undefined): string {
   if (given === undefined) throw new UsageError("which workload? Give its id or name");
-  try {
-    return parseWorkloadId(given);
-  } catch (error) {
-    throw new UsageError(`id: ${(error as Error).message}`, { cause: error });
-  }
+  return orUsageError(() => parseWorkloadId(given), "id");
 }
 
 function invalidArgument<T>(parse: () => T): T {

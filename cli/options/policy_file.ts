@@ -1,6 +1,6 @@
 import type { ParsedPolicy } from "../../agent/trust/policy/parse.ts";
-import { UsageError } from "../exit.ts";
 import type { Io } from "../io.ts";
+import { orUsageError } from "../parse/values.ts";
 
 /** Request fields for the value of `--policy`: the name of a policy on the agent, or the content of a policy file. */
 export interface RequestPolicy {
@@ -22,15 +22,6 @@ export async function readPolicy(given: string | undefined, io: Io): Promise<Req
 /** Parses a policy file. Throws {@linkcode UsageError} with line and key. */
 async function parsePolicyFile(path: string, io: Io): Promise<ParsedPolicy> {
   const { PolicyParser } = await import("../../agent/trust/policy/parse.ts");
-  let text: string;
-  try {
-    text = io.readTextFile(path);
-  } catch (error) {
-    throw new UsageError(`Cannot use policy "${path}": ${(error as Error).message}`, { cause: error });
-  }
-  try {
-    return new PolicyParser().parseFile(text, path);
-  } catch (error) {
-    throw new UsageError((error as Error).message, { cause: error });
-  }
+  const text = orUsageError(() => io.readTextFile(path), `Cannot use policy "${path}"`);
+  return orUsageError(() => new PolicyParser().parseFile(text, path));
 }

@@ -4,6 +4,7 @@ import { withoutLineEnd } from "../../runtime/lib/text_files/credentials.ts";
 import { LineError, withLineFeeds } from "../../runtime/lib/text_files/decode.ts";
 import { UsageError } from "../exit.ts";
 import type { Io } from "../io.ts";
+import { orUsageError } from "../parse/values.ts";
 import { findContext, LOCAL_CONTEXT, readContexts } from "./contexts.ts";
 
 /** File with environment variables of the installed agent. */
@@ -172,11 +173,7 @@ function setValue(
   } else {
     if (texts.length !== 1 && !isRepeatable(option)) throw new UsageError(`${where}: takes one value`);
     for (const text of texts) {
-      try {
-        value = option.parseArg === undefined ? text : option.parseArg(text, value);
-      } catch (error) {
-        throw new UsageError(`${where}: ${(error as Error).message}`, { cause: error });
-      }
+      value = option.parseArg === undefined ? text : orUsageError(() => option.parseArg!(text, value), where);
     }
   }
   command.setOptionValueWithSource(option.attributeName(), value, source);
@@ -194,12 +191,7 @@ async function readConfigFile(
   known: ReadonlySet<string>,
   io: Io,
 ): Promise<Record<string, unknown>> {
-  let text: string;
-  try {
-    text = io.readTextFile(path);
-  } catch (cause) {
-    throw new UsageError(`Cannot read the configuration "${path}": ${(cause as Error).message}`, { cause });
-  }
+  const text = orUsageError(() => io.readTextFile(path), `Cannot read the configuration "${path}"`);
   const file = await parseConfigFile(text, path);
   for (const key of Object.keys(file)) {
     if (!known.has(key)) throw new UsageError(`${path}: unknown key "${key}"`);

@@ -13,6 +13,7 @@ import {
 } from "../../agent/spec/limits.ts";
 import { parseServiceName } from "../../agent/spec/replica_name.ts";
 import { ipv4Number, isIpv4, networkSize } from "../../runtime/lib/ipv4.ts";
+import { UsageError } from "../exit.ts";
 import { printable } from "../output/mod.ts";
 import { parseDuration } from "./duration.ts";
 import { parsePort, parsePortRange } from "./host_port.ts";
@@ -281,4 +282,17 @@ export function serviceNameOf(key: string): string {
 /** Reports whether a text has the form of a workload's id, which no name can have. */
 export function isWorkloadId(text: string): boolean {
   return /^[0-9a-f]{12}$/.test(text);
+}
+
+/**
+ * Returns the result of `read`, which reads or parses the user's input. Rethrows its error as a {@linkcode UsageError}, whose
+ * message begins with `prefix` if there is one.
+ */
+export function orUsageError<T>(read: () => T, prefix?: string): T {
+  try {
+    return read();
+  } catch (cause) {
+    const { message } = cause as Error;
+    throw new UsageError(prefix === undefined ? message : `${prefix}: ${message}`, { cause });
+  }
 }

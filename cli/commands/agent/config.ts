@@ -9,6 +9,7 @@ import {
 import { DEFAULT_RESPAWN, SETTINGS } from "../../../agent/settings/definitions.ts";
 import { MAX_DNS_SERVERS } from "../../../agent/spec/container_options.ts";
 import { UsageError } from "../../exit.ts";
+import { orUsageError } from "../../parse/values.ts";
 import { ingressConfig } from "./ingress_options.ts";
 import { type AgentOptions, DEFAULT_CNI_PATH } from "./options.ts";
 
@@ -52,7 +53,7 @@ export function agentConfig(
     settings: settingFlags(options, readTextFile),
     proxyTls: tlsFiles("--cluster-tls", options.clusterTlsCert, options.clusterTlsKey),
     acmeCaCerts: options.acmeCa &&
-      valueOfFlag("--acme-ca", () => normalizePem(readTextFile(options.acmeCa!))),
+      orUsageError(() => normalizePem(readTextFile(options.acmeCa!)), "--acme-ca"),
     acmeDnsCommand: options.acmeDnsCommand,
     proxyBindHosts: options.proxyBindAddr ?? [ipv6Sockets(readTextFile) === "none" ? "0.0.0.0" : "::"],
     ...entry && { entry },
@@ -132,17 +133,17 @@ function clusterConfig(
 ): ClusterConfig {
   let joins = (options.join ?? []).flat();
   if (address !== undefined) {
-    try {
-      joins = [...joins, ...parseJoin(address)];
-    } catch (error) {
-      throw new UsageError((error as Error).message, { cause: error });
-    }
+    joins = [...joins, ...orUsageError(() => parseJoin(address))];
   }
   if (joins.length > MAX_JOIN_ADDRESSES) {
     throw new UsageError(`--join: at most ${MAX_JOIN_ADDRESSES} addresses`);
   }
   const keys = joins.flatMap(({ key }) => key ?? []);
-  if (options.encrypt !== undefined) keys.unshift(encryptKey(options.encrypt, readTextFile));
+  const { encrypt } = options;
+  if (encrypt !== undefined) {
+    const read = () => parseGossipKey(encrypt.startsWith("@") ? readTextFile(encrypt.slice(1)) : encrypt);
+    keys.unshift(orUsageError(read, "--encrypt"));
+  }
   const key = keys.at(0);
   if (keys.some((other) => other.toBase64() !== key?.toBase64())) {
     throw new UsageError(
@@ -196,7 +197,7 @@ function settingFlags(options: AgentOptions, readTextFile: (path: string) => str
   const flags = {
     "acme": options.acme,
     "acme-email": options.acmeEmail,
-    "acme-eab": acmeEab && valueOfFlag("--acme-eab", () => SETTINGS["acme-eab"].parse(binding(acmeEab))),
+    "acme-eab": acmeEab && orUsageError(() => SETTINGS["acme-eab"].parse(binding(acmeEab)), "--acme-eab"),
     "cluster-base-url": options.clusterBaseUrl,
     "hsts": options.hsts,
     "registry-mirror": options.registryMirror,
@@ -208,23 +209,6 @@ function settingFlags(options: AgentOptions, readTextFile: (path: string) => str
       value?.length ? [[name, [...new Set([value].flat())]]] : []
     ),
   );
-}
-
-/** Returns the result of `read`. Throws its error as a {@linkcode UsageError} about the flag. */
-function valueOfFlag(flag: string, read: () => string): string {
-  try {
-    return read();
-  } catch (error) {
-    throw new UsageError(`${flag}: ${(error as Error).message}`, { cause: error });
-  }
-}
-
-function encryptKey(text: string, readTextFile: (path: string) => string): Uint8Array {
-  try {
-    return parseGossipKey(text.startsWith("@") ? readTextFile(text.slice(1)) : text);
-  } catch (error) {
-    throw new UsageError(`--encrypt: ${(error as Error).message}`, { cause: error });
-  }
 }
 
 function tlsFiles(flags: string, certFile: string | undefined, keyFile: string | undefined) {

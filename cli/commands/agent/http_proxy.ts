@@ -1,5 +1,4 @@
 import { parseEnv } from "node:util";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
 import {
   directHosts,
   PROXY_VARIABLES,
@@ -7,15 +6,11 @@ import {
   proxySettingsOf,
   proxyVariables,
 } from "../../../runtime/lib/proxy_settings.ts";
-import { UsageError } from "../../exit.ts";
+import { orUsageError } from "../../parse/values.ts";
 
 /** Returns the proxy settings of an environment; undefined if it names no proxy. Throws {@linkcode UsageError}. */
 export function checkedProxy(env: Record<string, string | undefined>): ProxySettings | undefined {
-  try {
-    return proxySettingsOf(env);
-  } catch (cause) {
-    throw new UsageError(reasonOf(cause), { cause });
-  }
+  return orUsageError(() => proxySettingsOf(env));
 }
 
 /**

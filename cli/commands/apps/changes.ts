@@ -5,7 +5,7 @@ import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import type { MountData } from "../../parse/mounts.ts";
-import { parseServiceScale, type ServiceScale } from "../../parse/values.ts";
+import { orUsageError, parseServiceScale, type ServiceScale } from "../../parse/values.ts";
 import { withRollbackGrants } from "./consent/withdrawal.ts";
 import { NotePrinter } from "./deployment/notes.ts";
 import { withChangeConsent } from "./rollout/change_consent.ts";
@@ -74,20 +74,16 @@ export async function scale(
 async function scaleOf(word: string, lookup: Lookup): Promise<ServiceScale> {
   const [name, ...count] = word.split("=");
   const text = [await resolveName(name, lookup), ...count].join("=");
-  try {
-    return parseServiceScale(text);
-  } catch (cause) {
-    throw new UsageError((cause as Error).message, { cause });
-  }
+  return orUsageError(() => parseServiceScale(text));
 }
 
 /** Runs `hypercore update ID --image REF`, which changes the image of a workload or service by a rollout. */
 export async function update(
   given: string | undefined,
-  options: Options & { image: string; yes?: true },
+  options: Options & { id?: string; image: string; yes?: true },
   io: Io,
 ): Promise<number> {
-  const id = requireId(await resolveName(given, { options, io }));
+  const id = requireId(await resolveName(given ?? options.id, { options, io }));
   const api = connectApi(options, io);
   const action = `Cannot update "${id}"`;
   return await withChangeConsent((consent) =>

@@ -144,10 +144,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     .addOption(laterDataOption())
     .addOption(verboseOption())
     .addOption(jsonOption())
-    .action(async (id, options) => {
-      const { update } = await import("./changes.ts");
-      finish(await update(id ?? options.id, options, io));
-    });
+    .action(lazyAction(async () => (await import("./changes.ts")).update, { io, finish }));
 }
 
 function laterDataOption() {

@@ -9,11 +9,11 @@ import { PreviewService } from "../../../proto/gen/hypercore/v1/preview_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { fetchPreview, printPreview } from "../../client/previews.ts";
 import { BACKING_UP, RESTORING, showProgress } from "../../client/operations.ts";
-import { CommandError, exitCode, UsageError } from "../../exit.ts";
-import { isConfirmed } from "../../input.ts";
+import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { requireConfirmation } from "../../output/confirmation.ts";
 import { printDone } from "../../output/done.ts";
 import { withElapsedTime } from "../../output/elapsed_time.ts";
 import { formatAge, formatLines, formatTable, formatTime } from "../../output/mod.ts";
@@ -182,10 +182,7 @@ async function confirmRestore(application: string, options: Options & { yes?: tr
   await printPreview(preview, io);
   if (preview.questions.length === 0) return { ...request, folders };
   for (const { text } of options.yes ? [] : preview.questions) {
-    if (!io.stdinIsTerminal) {
-      throw new UsageError(`${action}: there is no terminal to ask; --yes confirms it`);
-    }
-    if (!await isConfirmed(text, io)) throw new CommandError(`${action}: nothing was changed`);
+    await requireConfirmation(text, { action, io });
   }
   const acceptsUnknownImages = options.yes ||
     preview.questions.some(({ field }) => field === "acceptsUnknownImages");

@@ -5,7 +5,7 @@ import type { Io } from "../../io.ts";
 import { printDone } from "../../output/done.ts";
 import { imageJson } from "../../output/json.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { parseImageRef } from "../../parse/values.ts";
+import { orUsageError, parseImageRef } from "../../parse/values.ts";
 import { ProgressView } from "../../output/progress.ts";
 import { pushImage, sendImages } from "./send_images.ts";
 import { type Image, ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
@@ -92,11 +92,7 @@ export async function imageRemove(given: string, options: ImageOptions, io: Io):
 }
 
 function requireRef(given: string): string {
-  try {
-    return parseImageRef(given);
-  } catch (error) {
-    throw new UsageError((error as Error).message, { cause: error });
-  }
+  return orUsageError(() => parseImageRef(given));
 }
 
 async function openArchive(file: string): Promise<{ source: AsyncIterable<Uint8Array>; size?: number }> {

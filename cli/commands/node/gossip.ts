@@ -19,24 +19,18 @@ const QUERY_SLACK_MS = 10_000;
  */
 const QUERY_DEFAULT_MS = 120_000;
 
-interface Message {
-  name: string;
-  payload: string | undefined;
-}
-
 /** Runs `hypercore gossip event NAME [PAYLOAD]`. Sends a user event to all members. */
 export async function event(
-  message: Message,
+  name: string,
+  text: string | undefined,
   options: ClientOptions & { json?: true; coalesce: boolean },
   io: Io,
-): Promise<number> {
-  const { name } = message;
-  const payload = await payloadBytes(message, io);
+): Promise<void> {
+  const payload = await payloadBytes(text, io);
   const api = connectApi(options, io);
   const request = { name, payload, coalesce: options.coalesce };
   await api.client(ClusterAdminService).sendEvent(request).catch(api.failure(`Cannot send event "${name}"`));
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `event "${printable(name)}" sent\n`);
-  return exitCode.ok;
 }
 
 export interface QueryOptions extends ClientOptions {
@@ -49,9 +43,13 @@ export interface QueryOptions extends ClientOptions {
 }
 
 /** Runs `hypercore gossip query NAME [PAYLOAD]`. Prints acks and responses on arrival, or all at the end with `--json`. */
-export async function query(message: Message, options: QueryOptions, io: Io): Promise<number> {
-  const { name } = message;
-  const payload = await payloadBytes(message, io);
+export async function query(
+  name: string,
+  text: string | undefined,
+  options: QueryOptions,
+  io: Io,
+): Promise<void> {
+  const payload = await payloadBytes(text, io);
   const api = connectApi(options, io);
   const stream = api.client(ClusterAdminService).query({
     name,
@@ -83,21 +81,20 @@ export async function query(message: Message, options: QueryOptions, io: Io): Pr
       ? `${JSON.stringify({ acks, responses }, null, 2)}\n`
       : `${acks.length} acknowledgements, ${responses.length} answers\n`,
   );
-  return exitCode.ok;
 }
 
 type Options = ClientOptions & { json?: true };
 
 /** Runs `hypercore gossip rtt NODE [OTHER]`. Prints the estimated round-trip time between two members. */
 export async function rtt(
-  pair: { from: string; to: string | undefined },
+  from: string,
+  other: string | undefined,
   options: Options,
   io: Io,
-): Promise<number> {
-  const { from } = pair;
+): Promise<void> {
   const api = connectApi(options, io);
   try {
-    const to = pair.to ?? (await api.client(NodeService).info({})).nodeName;
+    const to = other ?? (await api.client(NodeService).info({})).nodeName;
     const { rttMs } = await api.client(ClusterAdminService).rtt({ from, to });
     await io.out(
       options.json
@@ -107,7 +104,6 @@ export async function rtt(
   } catch (error) {
     throw apiError(`Cannot estimate the round-trip time to "${from}"`, api, error);
   }
-  return exitCode.ok;
 }
 
 /** Runs `hypercore gossip reachability`. Exits with 1 if an alive member did not respond. */
@@ -124,7 +120,7 @@ export async function reachability(options: Options, io: Io): Promise<number> {
   return missing.length === 0 ? exitCode.ok : exitCode.failed;
 }
 
-async function payloadBytes({ payload = "" }: Message, io: Io): Promise<Uint8Array<ArrayBuffer>> {
+async function payloadBytes(payload: string | undefined, io: Io): Promise<Uint8Array<ArrayBuffer>> {
   if (payload !== "-") return new TextEncoder().encode(payload);
   const bytes = await readAll(io, { what: "the payload", maxBytes: MAX_PAYLOAD_BYTES });
   if (io.stdinIsTerminal && bytes.length === 0) {

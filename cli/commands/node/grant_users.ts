@@ -4,10 +4,10 @@ import { GrantService, type GrantUsers } from "../../../proto/gen/hypercore/v1/g
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { connectApi } from "../../client/mod.ts";
 import { isRootOnNode } from "../../client/on_node.ts";
-import { CommandError, UsageError } from "../../exit.ts";
-import { isConfirmed } from "../../input.ts";
+import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { requireConfirmation } from "../../output/confirmation.ts";
 import { formatLines, formatTable } from "../../output/mod.ts";
 
 interface Command {
@@ -42,10 +42,7 @@ export async function confirmStop(entries: string[], { options, io }: Command): 
   );
   if (options.yes) return true;
   const action = "Cannot disallow what workloads use";
-  if (!io.stdinIsTerminal) throw new UsageError(`${action}: there is no terminal to ask; --yes stops them`);
-  if (!await isConfirmed("Stop these workloads?", io)) {
-    throw new CommandError(`${action}: nothing was changed`);
-  }
+  await requireConfirmation("Stop these workloads?", { action, io, remedy: "--yes stops them" });
   return true;
 }
 

@@ -6,27 +6,24 @@ import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatTable } from "../../output/mod.ts";
+import { orUsageError } from "../../parse/values.ts";
 
 /** Size of a generated gossip key, in bytes. */
 const KEY_BYTES = 32;
 
 /** Runs `hypercore gossip keygen`. Prints a new gossip key. */
-export async function keygen(options: { json: boolean }, io: Io): Promise<number> {
+export async function keygen(options: { json?: true }, io: Io): Promise<void> {
   const key = crypto.getRandomValues(new Uint8Array(KEY_BYTES)).toBase64();
   await io.out(options.json ? `${JSON.stringify({ key })}\n` : `${key}\n`);
-  return exitCode.ok;
 }
 
 /** Returns the key argument, or the file's content for `@FILE`. Throws {@linkcode UsageError} if the file cannot be read. */
 function readKey({ operation, key = "" }: { operation: string; key?: string }, io: Io): string {
   if (!key.startsWith("@")) return key.trim();
-  try {
-    return io.readTextFile(key.slice(1)).trim();
-  } catch (error) {
-    throw new UsageError(`keys ${operation}: Cannot read "${key.slice(1)}": ${(error as Error).message}`, {
-      cause: error,
-    });
-  }
+  return orUsageError(
+    () => io.readTextFile(key.slice(1)).trim(),
+    `keys ${operation}: Cannot read "${key.slice(1)}"`,
+  );
 }
 
 /** Runs `hypercore gossip keys show|list|install|use|remove|rotate [KEY|@FILE]`. Prints or changes the cluster's gossip keys. */
@@ -41,13 +38,7 @@ export async function keys(
   if (operation !== "rotate" && needsKey !== (key !== "")) {
     throw new UsageError(needsKey ? `keys ${operation}: give the key` : `keys ${operation}: takes no key`);
   }
-  if (key !== "") {
-    try {
-      parseGossipKey(key);
-    } catch (error) {
-      throw new UsageError(`keys ${operation}: ${(error as Error).message}`, { cause: error });
-    }
-  }
+  if (key !== "") orUsageError(() => parseGossipKey(key), `keys ${operation}`);
   const api = connectApi(options, io);
   const answer = await api.client(ClusterAdminService).manageKeys({ operation, key })
     .catch(api.failure(`Cannot ${operation} gossip keys`));

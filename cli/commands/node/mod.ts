@@ -110,10 +110,7 @@ function addProbeCommands(gossip: Command, io: Io, finish: Finish): void {
     .argument("<node>", "node name")
     .argument("[other]", "node name (default: this agent's node)")
     .addOption(jsonOption())
-    .action(async (node, other, options) => {
-      const { rtt } = await import("./gossip.ts");
-      finish(await rtt({ from: node, to: other }, options, io));
-    });
+    .action(lazyAction(async () => (await import("./gossip.ts")).rtt, { io, finish }));
   clientCommand(gossip, "reachability").description("check which nodes respond to gossip")
     .addOption(jsonOption())
     .action(lazyAction(async () => (await import("./gossip.ts")).reachability, { io, finish }));
@@ -187,10 +184,7 @@ function addMessageCommands(gossip: Command, io: Io, finish: Finish): void {
     .argument("[payload]", "text to send; - reads it from standard input")
     .option("--no-coalesce", "deliver this event even if a newer event with the same name follows at once")
     .addOption(jsonOption())
-    .action(async (name, payload, options) => {
-      const { event } = await import("./gossip.ts");
-      finish(await event({ name, payload }, options, io));
-    });
+    .action(lazyAction(async () => (await import("./gossip.ts")).event, { io, finish }));
   clientCommand(gossip, "query").description("send a Serf query to the nodes, and print their responses")
     .argument("<name>", "query name")
     .argument("[payload]", "text to send; - reads it from standard input")
@@ -212,19 +206,13 @@ function addMessageCommands(gossip: Command, io: Io, finish: Finish): void {
       ),
     )
     .addOption(jsonOption())
-    .action(async (name, payload, options) => {
-      const { query } = await import("./gossip.ts");
-      finish(await query({ name, payload }, options, io));
-    });
+    .action(lazyAction(async () => (await import("./gossip.ts")).query, { io, finish }));
 }
 
 function addKeyCommands(gossip: Command, io: Io, finish: Finish): void {
   gossip.command("keygen").description("generate and print a key for encrypting gossip")
     .addOption(jsonOption())
-    .action(async (options) => {
-      const { keygen } = await import("./keys.ts");
-      finish(await keygen({ json: options.json === true }, io));
-    });
+    .action(lazyAction(async () => (await import("./keys.ts")).keygen, { io, finish }));
   clientCommand(gossip, "keys").description(
     "manage the keys that encrypt gossip; install, use and remove work only in clusters without join tokens",
   )

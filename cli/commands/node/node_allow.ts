@@ -10,12 +10,13 @@ import {
 import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { isRootOnNode } from "../../client/on_node.ts";
-import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { printDone } from "../../output/done.ts";
 import { formatLines, formatTable, printable } from "../../output/mod.ts";
 import { connectApi } from "../../client/mod.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { orUsageError } from "../../parse/values.ts";
 import { changeClusterGrants, type GrantChange } from "../apps/consent/cluster_grants.ts";
 import { confirmStop, stopUsers } from "./grant_users.ts";
 
@@ -120,9 +121,5 @@ function userOf(entry: string): string {
 }
 
 function parse(text: string): string {
-  try {
-    return parseAllowance(text);
-  } catch (error) {
-    throw new UsageError(`Cannot accept "${printable(text)}": ${reasonOf(error)}`, { cause: error });
-  }
+  return orUsageError(() => parseAllowance(text), `Cannot accept "${printable(text)}"`);
 }

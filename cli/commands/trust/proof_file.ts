@@ -28,6 +28,7 @@ import { verifyUsage } from "../../../agent/trust/usage/export.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
+import { orUsageError } from "../../parse/values.ts";
 
 /** Result of verifying an exported file. */
 export interface FileVerdict {
@@ -122,21 +123,13 @@ function invalid(reason: string): VerifyProofResponse {
 function readKey(text: string, io: Io): Uint8Array {
   const bare = fromBase64(text.trim(), PUBLIC_KEY_BYTES);
   if (bare !== undefined) return bare;
-  try {
+  return orUsageError(() => {
     const key = createPublicKey(normalizePem(io.readTextFile(text)));
     if (key.asymmetricKeyType !== "ed25519") throw new Error("its key is not Ed25519");
     return new Uint8Array(
       Buffer.from(key.export({ format: "der", type: "spki" })).subarray(-PUBLIC_KEY_BYTES),
     );
-  } catch (error) {
-    const reason = (error as Error).message;
-    throw new UsageError(
-      `--public-key: "${printable(text)}" is neither a key in base64 nor a PEM file: ${reason}`,
-      {
-        cause: error,
-      },
-    );
-  }
+  }, `--public-key: "${printable(text)}" is neither a key in base64 nor a PEM file`);
 }
 
 async function readFile(path: string): Promise<Uint8Array> {

@@ -12,6 +12,7 @@ import { detachKeysOf, runSession, type SessionInput } from "./session.ts";
 import { resolveName } from "../../current_project/mod.ts";
 
 export interface AttachCommandOptions extends ClientOptions {
+  id?: string;
   stdin: boolean;
   sigProxy: boolean;
   detachKeys: string;
@@ -27,7 +28,7 @@ export async function attach(
   options: AttachCommandOptions,
   io: Io,
 ): Promise<number> {
-  const id = requireId(await resolveName(given, { options, io }));
+  const id = requireId(await resolveName(given ?? options.id, { options, io }));
   const detachKeys = detachKeysOf(options.detachKeys);
   const api = connectApi(options, io);
   try {

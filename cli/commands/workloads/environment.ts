@@ -3,7 +3,7 @@ import { forEachEntry } from "../../../runtime/lib/text_files/entries.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
-import { parseEnvEntry } from "../../parse/values.ts";
+import { orUsageError, parseEnvEntry } from "../../parse/values.ts";
 
 /** Flags for the environment variables of a workload or of a command in it. */
 export interface EnvironmentOptions {
@@ -42,12 +42,7 @@ export async function readEnvironment(
  * start of a line.
  */
 function readEnvFile(path: string, io: Pick<Io, "readTextFile">): string[] {
-  let text: string;
-  try {
-    text = io.readTextFile(path);
-  } catch (error) {
-    throw new UsageError(`--env-file: Cannot read "${path}": ${(error as Error).message}`, { cause: error });
-  }
+  const text = orUsageError(() => io.readTextFile(path), `--env-file: Cannot read "${path}"`);
   const entries: string[] = [];
   try {
     forEachEntry(text, (line) => entries.push(parseFileEntry(line.trimStart())));

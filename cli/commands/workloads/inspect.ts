@@ -2,7 +2,7 @@ import { type InspectResponse, WorkloadService } from "../../../proto/gen/hyperc
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { readIncidents } from "../../client/incidents.ts";
 import { connectApi } from "../../client/mod.ts";
-import { CommandError, exitCode } from "../../exit.ts";
+import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { incidentJson, incidentsText } from "../../output/incidents.ts";
 import { type WorkloadJson, workloadJson } from "../../output/json.ts";
@@ -20,10 +20,10 @@ const INCIDENTS = 3;
 /** Runs `hypercore inspect ID`. With `--json`, prints all data about the workload. */
 export async function inspect(
   given: string | undefined,
-  options: ClientOptions & { json?: true },
+  options: ClientOptions & { id?: string; json?: true },
   io: Io,
-): Promise<number> {
-  const id = requireId(await resolveName(given, { options, io, isReadOnly: true }));
+): Promise<void> {
+  const id = requireId(await resolveName(given ?? options.id, { options, io, isReadOnly: true }));
   const api = connectApi(options, io);
   const answer = await api.client(WorkloadService).inspect({ id })
     .catch(api.failure(`Cannot inspect "${id}"`));
@@ -38,7 +38,7 @@ export async function inspect(
   if (!options.json) {
     const past = history.incidents.length ? `\n${incidentsText(history, { name, nowMs: Date.now() })}` : "";
     await io.out(formatAttributes(attributesOf(workload, answer)) + past);
-    return exitCode.ok;
+    return;
   }
   const { address, pid, imageDigest, runtime, logPath } = answer;
   const spec = answer.specJson === "" ? null : JSON.parse(answer.specJson);
@@ -48,7 +48,6 @@ export async function inspect(
   const incidents = history.incidents.map(incidentJson);
   const all = { ...workload, limits, runtime, vm, address, pid, imageDigest, logPath, spec, incidents };
   await io.out(`${JSON.stringify(all, null, 2)}\n`);
-  return exitCode.ok;
 }
 
 /** Returns the label and value of each row that is printed without `--json`. Missing values are empty strings. */

@@ -25,12 +25,13 @@ interface Destination {
  * new connections follow a service through updates and moves.
  */
 export async function portForward(
-  given: { id: string; ports: readonly string[] },
+  given: string,
+  ports: readonly string[],
   options: ClientOptions,
   io: Io,
 ): Promise<number> {
-  const pairs = given.ports.map(parsePortPair);
-  const id = requireId(await resolveName(given.id, { options, io }));
+  const pairs = ports.map(parsePortPair);
+  const id = requireId(await resolveName(given, { options, io }));
   const api = connectApi(options, io);
   await requireWorkload(id, api);
   using interrupt = untilInterrupted(io);

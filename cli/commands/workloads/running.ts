@@ -52,10 +52,7 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
     });
   workloadCommand(program, "inspect").description("show the details of a workload; --json prints all fields")
     .addOption(jsonOption())
-    .action(async (id, options) => {
-      const { inspect } = await import("./inspect.ts");
-      finish(await inspect(id ?? options.id, options, io));
-    });
+    .action(lazyAction(async () => (await import("./inspect.ts")).inspect, { io, finish }));
   workloadCommand(program, "extend").description(
     "postpone the automatic removal of a workload that was started with --ttl",
   )
@@ -66,17 +63,11 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
         parseTtl,
       ),
     )
-    .action(async (id, options) => {
-      const { extend } = await import("./extend.ts");
-      finish(await extend(id ?? options.id, options, io));
-    });
+    .action(lazyAction(async () => (await import("./extend.ts")).extend, { io, finish }));
   clientCommand(program, "port-forward").description("forward local ports (127.0.0.1) to a workload")
     .argument("<id>", "service of the project, APP/SERVICE, or a workload")
     .argument("<ports...>", "PORT, LOCAL:PORT, or :PORT for any free local port")
-    .action(async (id, ports, options) => {
-      const { portForward } = await import("./port_forward.ts");
-      finish(await portForward({ id, ports }, options, io));
-    });
+    .action(lazyAction(async () => (await import("./port_forward.ts")).portForward, { io, finish }));
   workloadCommand(program, "attach").description(
     "connect this terminal to a running workload's input and output",
   )
@@ -94,8 +85,5 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
         (text) => parseInteger(text, 0, MAX_TAIL),
       ),
     )
-    .action(async (id, options) => {
-      const { attach } = await import("./attach.ts");
-      finish(await attach(id ?? options.id, options, io));
-    });
+    .action(lazyAction(async () => (await import("./attach.ts")).attach, { io, finish }));
 }

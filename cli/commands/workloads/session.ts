@@ -1,6 +1,7 @@
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { BoundedQueue } from "../../../runtime/lib/bounded_queue.ts";
+import { orUsageError } from "../../parse/values.ts";
 
 /** Message from the client of an exec or attach session, after the initial one. */
 export type SessionInput =
@@ -197,11 +198,7 @@ export const MAX_DETACH_KEYS = 8;
 
 /** Parses `--detach-keys`. Throws {@linkcode UsageError}. */
 export function detachKeysOf(text: string): number[] {
-  try {
-    return parseDetachKeys(text);
-  } catch (error) {
-    throw new UsageError(`--detach-keys: ${(error as Error).message}`, { cause: error });
-  }
+  return orUsageError(() => parseDetachKeys(text), "--detach-keys");
 }
 
 /**

@@ -15,7 +15,7 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
 import { ProgressView } from "../../output/progress.ts";
 import { securityRequest } from "../../parse/container_options.ts";
-import { parseImageRef, type PortTarget } from "../../parse/values.ts";
+import { orUsageError, parseImageRef, type PortTarget } from "../../parse/values.ts";
 import { readPolicy } from "../../options/policy_file.ts";
 import { readEnvironment } from "./environment.ts";
 import { withChangeConsent } from "../apps/rollout/change_consent.ts";
@@ -78,11 +78,7 @@ export async function spawn(
 
 /** Validates an image reference given as an argument. Throws {@linkcode UsageError}. */
 export function imageArgument(text: string): string {
-  try {
-    return parseImageRef(text);
-  } catch (error) {
-    throw new UsageError(`image: ${(error as Error).message}`, { cause: error });
-  }
+  return orUsageError(() => parseImageRef(text), "image");
 }
 
 /** Creates a cron schedule for the workload. Prints the schedule's id. */

@@ -1,8 +1,8 @@
 import { ClusterService, type WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { CommandError, exitCode, UsageError } from "../../../exit.ts";
-import { isConfirmed } from "../../../input.ts";
+import { exitCode, UsageError } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import { composeState } from "../../../output/compose_json.ts";
+import { requireConfirmation } from "../../../output/confirmation.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { findProject, resolveApplication } from "../../../current_project/mod.ts";
 import { deleteVolumes, isAnonymousOf, type MountingService } from "./service_volumes.ts";
@@ -74,8 +74,5 @@ async function removableServices(
 async function confirm(services: readonly MountingService[], io: Io): Promise<void> {
   const names = services.map(({ service }) => service).join(", ");
   const action = `Cannot remove ${names}`;
-  if (!io.stdinIsTerminal) {
-    throw new UsageError(`${action}: there is no terminal to ask; --force confirms it`);
-  }
-  if (!await isConfirmed(`Remove ${names}?`, io)) throw new CommandError(`${action}: nothing was changed`);
+  await requireConfirmation(`Remove ${names}?`, { action, io, remedy: "--force confirms it" });
 }

@@ -14,10 +14,10 @@ import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { connectApi } from "../../../client/mod.ts";
 import { isRootOnNode } from "../../../client/on_node.ts";
 import { CommandError, exitCode, UsageError } from "../../../exit.ts";
-import { isConfirmed } from "../../../input.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
+import { requireConfirmation } from "../../../output/confirmation.ts";
 import { formatLines, formatTable, printable } from "../../../output/mod.ts";
 import { loadRecovery } from "../docker.ts";
 import { JOURNALS, openJournals } from "../journal/files.ts";
@@ -180,10 +180,7 @@ async function confirm(found: Survey, command: BuildsCommand): Promise<boolean> 
   }
   if (options.force) return true;
   await io.err(formatLines([...found.plan.postponed, ...found.plan.kept]));
-  if (!io.stdinIsTerminal) throw new UsageError(`${action}: there is no terminal to ask; --yes confirms it`);
-  if (!await isConfirmed(`Delete "${application}" with this data?`, io)) {
-    throw new CommandError(`${action}: nothing was changed`);
-  }
+  await requireConfirmation(`Delete "${application}" with this data?`, { action, io });
   return true;
 }
 

@@ -1,10 +1,10 @@
 import { PurgeService } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { connectApi } from "../../../client/mod.ts";
-import { CommandError, exitCode, UsageError } from "../../../exit.ts";
-import { isConfirmed } from "../../../input.ts";
+import { exitCode, UsageError } from "../../../exit.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
+import { requireConfirmation } from "../../../output/confirmation.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 
 /** Runs `hypercore remove --purge --scope SCOPE`. Exits with 1 if something of the scope remains. */
@@ -31,12 +31,7 @@ export async function purgeScope(
   );
   if (!options.force) {
     await io.err(formatLines(plan.remaining));
-    if (!io.stdinIsTerminal) {
-      throw new UsageError(`${action}: there is no terminal to ask; --yes confirms it`);
-    }
-    if (!await isConfirmed(`Delete ${subject} with this data?`, io)) {
-      throw new CommandError(`${action}: nothing was changed`);
-    }
+    await requireConfirmation(`Delete ${subject} with this data?`, { action, io });
   }
   using interrupt = untilInterrupted(io);
   const { remaining } = await client.purgeScope({ scope, agreed: plan.parts }, interrupt.callOptions)

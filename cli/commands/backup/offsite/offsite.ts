@@ -10,7 +10,6 @@ import {
   type RecoverOutcome,
   type RecoverRequestSchema,
 } from "../../../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { intervalText } from "../../../../runtime/lib/text.ts";
 import { normalizePem } from "../../../../runtime/lib/text_files/credentials.ts";
 import { decodeText, NUL_REASON } from "../../../../runtime/lib/text_files/decode.ts";
@@ -22,8 +21,10 @@ import { isConfirmed, readAll, readHidden } from "../../../input.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
+import { requireConfirmation } from "../../../output/confirmation.ts";
 import { printDone } from "../../../output/done.ts";
 import { formatLines, formatTime, printable } from "../../../output/mod.ts";
+import { orUsageError } from "../../../parse/values.ts";
 import { findVolume } from "../../volumes/paths.ts";
 
 type Options = ClientOptions & { json?: true };
@@ -270,10 +271,7 @@ async function confirmSecondRun(io: Io): Promise<void> {
     "! starts the applications and schedules with their real secrets, while the real cluster runs them too",
     "  They can send mail, charge customers or change outside data twice. Block this machine's access to such services first.",
   ]));
-  if (!io.stdinIsTerminal) {
-    throw new UsageError("Cannot recover: there is no terminal to ask; --yes confirms it");
-  }
-  if (!await isConfirmed("Start them?", io)) throw new CommandError("Cannot recover: nothing was changed");
+  await requireConfirmation("Start them?", { action: "Cannot recover", io });
 }
 
 /**
@@ -292,18 +290,11 @@ interface TargetFlags {
  * UsageError}, whose message never contains a secret.
  */
 export async function readTarget(url: string | undefined, flags: TargetFlags, io: Io): Promise<Target> {
-  try {
-    if (url !== undefined) parseTargetAddress(url);
-  } catch (error) {
-    throw new UsageError(reasonOf(error));
-  }
-  const read = (flag: string, path: string | undefined) => {
-    try {
-      return path === undefined ? "" : io.readTextFile(path);
-    } catch (cause) {
-      throw new UsageError(`${flag}: cannot read "${printable(path!)}": ${reasonOf(cause)}`, { cause });
-    }
-  };
+  if (url !== undefined) orUsageError(() => parseTargetAddress(url));
+  const read = (flag: string, path: string | undefined) =>
+    path === undefined
+      ? ""
+      : orUsageError(() => io.readTextFile(path), `${flag}: cannot read "${printable(path)}"`);
   const credentials = parseCredentials(read("--credentials", flags.credentials));
   const sshKey = flags.sshKey === undefined ? "" : normalizePem(read("--ssh-key", flags.sshKey));
   const recoveryKey = (flags.keyFile === "-" ? await askForKey(io) : read("--key-file", flags.keyFile))
@@ -318,15 +309,12 @@ export async function readTarget(url: string | undefined, flags: TargetFlags, io
 /** Parses lines `NAME=VALUE`. Accepts `export` and quotes around the value, so that a shell can read the same file for restic. */
 function parseCredentials(text: string): Record<string, string> {
   const credentials: Record<string, string> = {};
-  try {
-    forEachEntry(text, (line) => {
-      const [, name, , value] = /^(?:export +)?([A-Z_]+)=(["']?)(.*)\2$/.exec(line.trim()) ?? [];
-      if (name === undefined) throw new Error("it is not NAME=VALUE");
-      credentials[name] = value;
-    });
-  } catch (cause) {
-    throw new UsageError(`--credentials: ${reasonOf(cause)}`, { cause });
-  }
+  const add = (line: string) => {
+    const [, name, , value] = /^(?:export +)?([A-Z_]+)=(["']?)(.*)\2$/.exec(line.trim()) ?? [];
+    if (name === undefined) throw new Error("it is not NAME=VALUE");
+    credentials[name] = value;
+  };
+  orUsageError(() => forEachEntry(text, add), "--credentials");
   return credentials;
 }
 

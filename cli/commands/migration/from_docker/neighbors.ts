@@ -4,6 +4,7 @@ import { overlaps } from "../../../../agent/spec/directories.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
 import type { LabeledContainer } from "../label_routes.ts";
+import { inDependencyOrder } from "../start_order.ts";
 import { portsOf } from "./choices.ts";
 import type { DockerContainer, DockerState } from "../../apps/docker_engine/engine.ts";
 import {
@@ -116,16 +117,8 @@ export function sharedResourceText({ kind, name }: SharedResource): string {
 export function inStartOrder(projects: readonly DockerProject[]): DockerProject[] {
   const exposure = (project: DockerProject) =>
     Math.max(0, ...portsOf(project).map((port) => isWebPort(port) ? 2 : 1));
-  const left = projects.toSorted((a, b) => exposure(a) - exposure(b));
-  const ordered = [];
-  while (left.length > 0) {
-    const isFree = (needs: typeof mentions) => (project: DockerProject) =>
-      !left.some((other) => other !== project && needs(project, other));
-    const possible = left.filter(isFree(mountsDataOf));
-    const next = possible.find(isFree(mentions)) ?? possible[0] ?? left[0];
-    ordered.push(...left.splice(left.indexOf(next), 1));
-  }
-  return ordered;
+  const sorted = projects.toSorted((a, b) => exposure(a) - exposure(b));
+  return inDependencyOrder(sorted, { requires: mountsDataOf, prefers: mentions });
 }
 
 function mountsDataOf(user: DockerProject, owner: DockerProject): boolean {

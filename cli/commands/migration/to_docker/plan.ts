@@ -25,6 +25,7 @@ import { lostRoutes, lostRoutesText } from "../label_routes.ts";
 import { hostMountsOf } from "../../apps/mounts/home.ts";
 import { mountsOfOthers, requireNoSharers } from "../../apps/mounts/shared_volumes.ts";
 import { confirmDespiteYes, textOf } from "../../apps/deployment/question.ts";
+import { inDependencyOrder } from "../start_order.ts";
 import { requireStopped } from "./docker_project.ts";
 import { managedDirectories, seededMounts, seededPaths } from "./directories.ts";
 import { planImages, type ReturnedImage } from "./images.ts";
@@ -95,16 +96,7 @@ export async function requireOwnVolumes(leaving: ReturningProject): Promise<void
 function inStartOrder(projects: readonly SelectedProject[]): SelectedProject[] {
   const mounts = (user: SelectedProject, owner: SelectedProject) =>
     mountsOfOthers(user).some(({ shared }) => shared.application === owner.project.application.name);
-  const left = [...projects];
-  const ordered: SelectedProject[] = [];
-  while (left.length > 0) {
-    const isFree = (needs: typeof joins) => (project: SelectedProject) =>
-      !left.some((other) => other !== project && needs(project, other));
-    const possible = left.filter(isFree(joins));
-    const next = possible.find(isFree(mounts)) ?? possible[0] ?? left[0];
-    ordered.push(...left.splice(left.indexOf(next), 1));
-  }
-  return ordered;
+  return inDependencyOrder(projects, { requires: joins, prefers: mounts });
 }
 
 /** Reports whether a project's services join a network that another project creates. */
