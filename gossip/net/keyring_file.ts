@@ -32,14 +32,11 @@ export async function readKeyring(path: string): Promise<Uint8Array[] | undefine
 export function writeKeyring(path: string, keys: readonly Uint8Array[], log: Log): void {
   try {
     const temporary = `${path}.new`;
-    const file = Deno.openSync(temporary, { write: true, create: true, truncate: true, mode: 0o600 });
-    try {
-      const bytes = new TextEncoder().encode(JSON.stringify(keys.map((key) => key.toBase64()), null, 2));
-      for (let at = 0; at < bytes.length;) at += file.writeSync(bytes.subarray(at));
-      file.syncSync();
-    } finally {
-      file.close();
-    }
+    using file = Deno.openSync(temporary, { write: true, create: true, truncate: true, mode: 0o600 });
+    const bytes = new TextEncoder().encode(JSON.stringify(keys.map((key) => key.toBase64()), null, 2));
+    for (let at = 0; at < bytes.length;) at += file.writeSync(bytes.subarray(at));
+    file.syncSync();
+
     Deno.renameSync(temporary, path);
     using directory = Deno.openSync(dirname(path));
     directory.syncSync();

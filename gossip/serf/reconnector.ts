@@ -169,10 +169,7 @@ const MERGE_CONTACT_DELAYS_MS = [1_000, 2_000, 4_000, 8_000, 16_000];
 /** Maximum number of random picks among the former members to find one that is still absent. */
 const MAX_RANDOM_PICKS = 16;
 
-export interface RejoinerOptions {
-  members: Members;
-  random: Random;
-  later(delayMs: number, run: () => void): void;
+export interface RejoinerOptions extends Pick<ReconnectorOptions, "members" | "random" | "later"> {
   /** Joins the cluster through the node at an address. */
   contact(to: Endpoint, done: (error: string | undefined) => void): void;
   /** Called for each former member that is still absent when the rejoin is complete. */
