@@ -11,7 +11,7 @@ import { bareToken } from "../../runtime/lib/text_files/credentials.ts";
 import { exitCode, type Finish, UsageError } from "../exit.ts";
 import type { Io } from "../io.ts";
 import { parseHostPort } from "../parse/host_port.ts";
-import { orUsageError, parseStopTimeout, parseWorkloadId } from "../parse/values.ts";
+import { orUsageError, parseEnvEntry, parseStopTimeout, parseWorkloadId } from "../parse/values.ts";
 import { onlyFlag, repeatable } from "./settings.ts";
 
 /** Infers the type of a command's parsed options. `Add` is the type of the function that adds them to the command. */
@@ -152,6 +152,30 @@ export function addProjectOptions(command: Command): Command {
   return command;
 }
 
+/** Creates `--id`, which names a workload. */
+export function idOption() {
+  return parsed(
+    "--id <id>",
+    "id or name of the workload, as an alternative to the argument",
+    parseWorkloadId,
+  );
+}
+
+/** Creates `--env`, for the commands that start a process. */
+export function envOption() {
+  return collected(
+    "-e, --env <K=V|K>",
+    "environment variable; K alone takes its value from your environment",
+    parseEnvEntry,
+  );
+}
+
+/** Creates `--detach-keys`, for the commands that connect to a process. */
+export function detachKeysOption() {
+  return new Option("--detach-keys <keys>", "key sequence that disconnects and leaves the process running")
+    .default("ctrl-p,ctrl-q");
+}
+
 /** Creates a flag without a value that no variable or configuration file can set. */
 export function switchOption<const Flags extends string>(flags: Flags, description: string) {
   return onlyFlag(new Option(flags, description));
@@ -284,9 +308,7 @@ export function addLocalOptions(command: Command) {
 export function workloadCommand(parent: Command, name: string) {
   return clientCommand(parent, name)
     .argument("[id]", "id or name of the workload")
-    .addOption(
-      parsed("--id <id>", "id or name of the workload, as an alternative to the argument", parseWorkloadId),
-    );
+    .addOption(idOption());
 }
 
 /**

@@ -14,6 +14,8 @@ import { logLimits, parseSecurityOpt, parseUlimit } from "../parse/container_opt
 import {
   accumulated,
   collected,
+  detachKeysOption,
+  envOption,
   grantOption,
   impliedOption,
   jsonOption,
@@ -31,7 +33,6 @@ import { parseSecret, secretFields } from "../parse/secrets.ts";
 import {
   parseBytes,
   parseDomainName,
-  parseEnvEntry,
   parseHealthTime,
   parseImageRef,
   parseInteger,
@@ -245,11 +246,7 @@ export function addRunOptions(command: Command): () => RunOptions {
     )
     .addOption(grantOption())
     .addOption(switchOption("--build", "rebuild the service's image even if it already exists"))
-    .option(
-      "--detach-keys <keys>",
-      "key sequence that disconnects and leaves the process running",
-      "ctrl-p,ctrl-q",
-    );
+    .addOption(detachKeysOption());
   return () => whole.opts();
 }
 
@@ -280,24 +277,16 @@ function addImageOptions(command: Command) {
       ),
     )
     .addOption(parsed("--image <ref>", "the same as --image-ref", parseImageRef))
-    .addOption(
-      new Option(
-        "--hac <file>",
-        "read the image and resources of a microVM from a hac.toml file; flags override the file",
-      ),
+    .option(
+      "--hac <file>",
+      "read the image and resources of a microVM from a hac.toml file; flags override the file",
     );
 }
 
 /** Adds the command-line options for a workload's environment variables, runtime and standard streams. */
 function addProgramOptions(command: Command) {
   return command
-    .addOption(
-      collected(
-        "-e, --env <K=V|K>",
-        "environment variable; K alone takes its value from your environment",
-        parseEnvEntry,
-      ),
-    )
+    .addOption(envOption())
     .addOption(
       collected(
         "--env-file <file>",
@@ -312,11 +301,9 @@ function addProgramOptions(command: Command) {
         parseSecret,
       ),
     )
-    .addOption(
-      new Option(
-        "--runtime <name>",
-        "container runtime: runc, crun, runsc (gVisor), vm (a microVM), or the name of a containerd runtime (default: runc)",
-      ),
+    .option(
+      "--runtime <name>",
+      "container runtime: runc, crun, runsc (gVisor), vm (a microVM), or the name of a containerd runtime (default: runc)",
     )
     .addOption(
       collected(
@@ -340,8 +327,8 @@ function addProgramOptions(command: Command) {
       )
         .choices(["host"] as const),
     )
-    .addOption(new Option("-t, --tty", "allocate a terminal"))
-    .addOption(new Option("-i, --stdin", "keep standard input open for attach"));
+    .option("-t, --tty", "allocate a terminal")
+    .option("-i, --stdin", "keep standard input open for attach");
 }
 
 /** Adds the options for the main process, which override the image's configuration. */
@@ -466,13 +453,11 @@ function addPlacementOptions(command: Command) {
       ),
     )
     .addOption(collected("-l, --label <K=V>", "label of the workload, which policies can match", parsePair))
-    .addOption(
-      new Option(
-        "--policy <file|name>",
-        "placement policy to apply in addition to the cluster's policy: a file, or the name of a policy in the agent's --policy-dir",
-      ),
+    .option(
+      "--policy <file|name>",
+      "placement policy to apply in addition to the cluster's policy: a file, or the name of a policy in the agent's --policy-dir",
     )
-    .addOption(new Option("--node <name>", "run only on the node with this name or id, and never fail over"))
+    .option("--node <name>", "run only on the node with this name or id, and never fail over")
     .addOption(
       collected(
         "--constraint <rule>",
@@ -480,11 +465,9 @@ function addPlacementOptions(command: Command) {
         (text) => text,
       ),
     )
-    .addOption(
-      new Option(
-        "--spread <tag>",
-        'spread workloads of this image evenly over the values of a node tag, such as zone; "node" spreads them over nodes',
-      ),
+    .option(
+      "--spread <tag>",
+      'spread workloads of this image evenly over the values of a node tag, such as zone; "node" spreads them over nodes',
     );
 }
 
@@ -494,20 +477,14 @@ function addPlacementOptions(command: Command) {
  */
 function addCallOptions(command: Command) {
   return command
-    .addOption(
-      new Option("--schedule <cron>", 'run the workload on a cron schedule, e.g. "0 3 * * *" or @daily'),
+    .option("--schedule <cron>", 'run the workload on a cron schedule, e.g. "0 3 * * *" or @daily')
+    .option("--time-zone <name>", "time zone of --schedule, e.g. Europe/Berlin (default: UTC)")
+    .option("-y, --yes", "let the runs of --schedule write to the volumes of others, without asking")
+    .option(
+      "--request-id <text>",
+      "idempotency key: repeating the command with the same key returns the existing workload instead of starting another",
     )
-    .addOption(new Option("--time-zone <name>", "time zone of --schedule, e.g. Europe/Berlin (default: UTC)"))
-    .addOption(
-      new Option("-y, --yes", "let the runs of --schedule write to the volumes of others, without asking"),
-    )
-    .addOption(
-      new Option(
-        "--request-id <text>",
-        "idempotency key: repeating the command with the same key returns the existing workload instead of starting another",
-      ),
-    )
-    .addOption(new Option("--dry-run", "show which node would run the workload, without starting it"))
+    .option("--dry-run", "show which node would run the workload, without starting it")
     .addOption(jsonOption());
 }
 

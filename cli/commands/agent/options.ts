@@ -106,13 +106,11 @@ function addApiOptions(command: Command) {
       )
         .default(parseHostPort("127.0.0.1:8001"), "127.0.0.1:8001"),
     )
-    .addOption(
-      new Option(
-        "--api-tls-cert <file>",
-        "TLS certificate of the gRPC and HTTP APIs (default: self-signed, or no TLS on a loopback address)",
-      ),
+    .option(
+      "--api-tls-cert <file>",
+      "TLS certificate of the gRPC and HTTP APIs (default: self-signed, or no TLS on a loopback address)",
     )
-    .addOption(new Option("--api-tls-key <file>", "private key of --api-tls-cert"))
+    .option("--api-tls-key <file>", "private key of --api-tls-cert")
     .addOption(
       parsed(
         "--token <token>",
@@ -120,11 +118,9 @@ function addApiOptions(command: Command) {
         bareToken,
       ),
     )
-    .addOption(
-      new Option(
-        "--insecure",
-        "serve the API without a token or TLS; on a node without cluster keys, also let any machine join without a join token",
-      ),
+    .option(
+      "--insecure",
+      "serve the API without a token or TLS; on a node without cluster keys, also let any machine join without a join token",
     );
 }
 
@@ -132,22 +128,18 @@ function addApiOptions(command: Command) {
 function addNodeOptions(command: Command) {
   return command
     .addOption(new Option("--data-dir <dir>", "directory for persistent data").default(DEFAULT_DATA_DIR))
-    .addOption(
-      new Option(
-        "--data-mount <dir>",
-        "mount point of the disk that contains --data-dir; the agent waits until it is mounted; `install --data-dir` sets this",
-      ),
+    .option(
+      "--data-mount <dir>",
+      "mount point of the disk that contains --data-dir; the agent waits until it is mounted; `install --data-dir` sets this",
     )
     .addOption(
       new Option("--state-dir <dir>", "directory for runtime state, which a reboot may delete").default(
         DEFAULT_STATE_DIR,
       ),
     )
-    .addOption(
-      new Option(
-        "--identity-key <file>",
-        "file with the node's Ed25519 key, generated at the first start (default: identity.key in the data directory)",
-      ),
+    .option(
+      "--identity-key <file>",
+      "file with the node's Ed25519 key, generated at the first start (default: identity.key in the data directory)",
     )
     .addOption(parsed("--node-name <name>", "name of this node (default: host name)", parseNodeName))
     .addOption(
@@ -179,11 +171,9 @@ function addNodeOptions(command: Command) {
 /** Adds the options for containers and their network. */
 function addContainerOptions(command: Command) {
   return command
-    .addOption(
-      new Option(
-        "--containerd-socket <path>",
-        "socket of the containerd to use; if none responds there at the first start, the agent runs its own (default: in the data directory)",
-      ),
+    .option(
+      "--containerd-socket <path>",
+      "socket of the containerd to use; if none responds there at the first start, the agent runs its own (default: in the data directory)",
     )
     .addOption(new Option("--containerd-ns <name>", "containerd namespace").default(DEFAULT_CONTAINERD_NS))
     .addOption(
@@ -325,17 +315,13 @@ function addCapacityOptions(command: Command) {
         (text) => parseDuration(text, { minMs: 100, maxMs: 86_400_000 }),
       ).default(300_000, "5m"),
     )
-    .addOption(
-      new Option(
-        "--cluster-policy <file>",
-        "policy file that decides which workloads may run on which nodes; reloaded when it changes and on SIGHUP",
-      ),
+    .option(
+      "--cluster-policy <file>",
+      "policy file that decides which workloads may run on which nodes; reloaded when it changes and on SIGHUP",
     )
-    .addOption(
-      new Option(
-        "--policy-dir <dir>",
-        "directory with the policy files that spawn --policy can name (default: policies in the data directory)",
-      ),
+    .option(
+      "--policy-dir <dir>",
+      "directory with the policy files that spawn --policy can name (default: policies in the data directory)",
     )
     .addOption(parsed(
       "--beacon-endpoint <url>",
@@ -368,13 +354,11 @@ function addProxyOptions(command: Command) {
         SETTINGS["cluster-base-url"].parse,
       ),
     )
-    .addOption(
-      new Option(
-        "--cluster-tls-cert <file>",
-        "TLS certificate with which the proxy serves workloads on all HTTP ports except 80",
-      ),
+    .option(
+      "--cluster-tls-cert <file>",
+      "TLS certificate with which the proxy serves workloads on all HTTP ports except 80",
     )
-    .addOption(new Option("--cluster-tls-key <file>", "private key of --cluster-tls-cert"))
+    .option("--cluster-tls-key <file>", "private key of --cluster-tls-cert")
     .addOption(
       collected(
         "--proxy-bind-addr <host>",
@@ -426,7 +410,7 @@ function addCertificateOptions(command: Command) {
         (text) => text,
       ),
     )
-    .addOption(new Option("--acme-ca <file>", "root certificates of a private ACME server"))
+    .option("--acme-ca <file>", "root certificates of a private ACME server")
     .addOption(
       parsed(
         "--acme-dns-command <file>",
@@ -487,19 +471,15 @@ function addMembershipOptions(command: Command) {
       ).choices(["hypercore", "lan", "wan", "local"] as const)
         .default("hypercore" as const),
     )
-    .addOption(
-      new Option(
-        "--encrypt <key>",
-        "key that encrypts gossip between nodes, in base64 or as @file (default: generated at the first start)",
-      ),
+    .option(
+      "--encrypt <key>",
+      "key that encrypts gossip between nodes, in base64 or as @file (default: generated at the first start)",
     )
-    .addOption(
-      new Option(
-        "--respawn-on-node-failure",
-        "when a node dies, restart its standalone workloads (from spawn) on other nodes too, as is always done for Compose services (default: as in the cluster, or on)",
-      ),
+    .option(
+      "--respawn-on-node-failure",
+      "when a node dies, restart its standalone workloads (from spawn) on other nodes too, as is always done for Compose services (default: as in the cluster, or on)",
     )
-    .addOption(new Option("--no-respawn-on-node-failure", "restart only the Compose services of a dead node"))
+    .option("--no-respawn-on-node-failure", "restart only the Compose services of a dead node")
     .addOption(
       new Option(
         "--respawn-quorum <rule>",
@@ -514,15 +494,11 @@ function addMembershipOptions(command: Command) {
       )
         .choices(["wireguard", "vxlan"] as const).default("wireguard" as const),
     )
-    .addOption(
-      new Option(
-        "--allow-original-nodes",
-        "let anyone with the gossip key start and stop workloads, which nodes that run the upstream Hypercore (in Go) need",
-      ),
+    .option(
+      "--allow-original-nodes",
+      "let anyone with the gossip key start and stop workloads, which nodes that run the upstream Hypercore (in Go) need",
     )
-    .addOption(
-      new Option("--require-signed", "ignore workload lists from other nodes that lack a valid signature"),
-    );
+    .option("--require-signed", "ignore workload lists from other nodes that lack a valid signature");
 }
 
 /** Adds the options for virtual machines. */

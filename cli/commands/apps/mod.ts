@@ -223,19 +223,15 @@ function deployCommand(program: Command, name: "up" | "deploy") {
       ),
     )
     .addOption(
-      onlyFlag(
-        new Option(
-          "--trust-tokens",
-          'allow tokens with the role "operate" to manage services that have writable bind mounts',
-        ),
+      switchOption(
+        "--trust-tokens",
+        'allow tokens with the role "operate" to manage services that have writable bind mounts',
       ),
     )
     .addOption(
-      onlyFlag(
-        new Option(
-          "--no-trust-tokens",
-          'undo --trust-tokens: services with writable bind mounts need the role "admin" again',
-        ),
+      switchOption(
+        "--no-trust-tokens",
+        'undo --trust-tokens: services with writable bind mounts need the role "admin" again',
       ),
     )
     .addOption(

@@ -3,10 +3,10 @@
  * `backup NAME` is short for `backup create NAME`; ambiguity.ts rejects it if NAME is also a subcommand.
  */
 
-import { type Command, Option } from "@commander-js/extra-typings";
+import { type Command } from "@commander-js/extra-typings";
 import { type Finish, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { argument, clientCommand, jsonOption, lazyAction, parsed } from "../../options/mod.ts";
+import { argument, clientCommand, jsonOption, lazyAction, parsed, switchOption } from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parseBackupTime } from "../../parse/backup_time.ts";
 import { parsePlace } from "../../parse/place.ts";
@@ -44,7 +44,7 @@ function addListCommand(parent: Command, io: Io, finish: Finish): void {
       onlyFlag(parsed("--at <time>", "list files as of this time, such as 2h or yesterday", parseBackupTime)),
     )
     .addOption(
-      onlyFlag(new Option("--offsite", "list the offsite backups (default if the nodes have no backups)")),
+      switchOption("--offsite", "list the offsite backups (default if the nodes have no backups)"),
     )
     .addOption(jsonOption())
     .action(async (subject, options) => {
@@ -71,16 +71,12 @@ function addRestoreCommands(parent: Command, io: Io, finish: Finish): void {
       ),
     )
     .addOption(
-      onlyFlag(
-        new Option("--offsite", "restore from an offsite backup (default if the nodes have no backups)"),
-      ),
+      switchOption("--offsite", "restore from an offsite backup (default if the nodes have no backups)"),
     )
     .addOption(
-      onlyFlag(
-        new Option(
-          "-y, --yes",
-          "do not ask before replacing a managed directory, or restoring a backup whose images are unknown",
-        ),
+      switchOption(
+        "-y, --yes",
+        "do not ask before replacing a managed directory, or restoring a backup whose images are unknown",
       ),
     )
     .action(lazyAction(async () => (await load()).restore, { io, finish }));

@@ -3,7 +3,7 @@
  * docs/reference/policy.md describes the format.
  */
 
-import { type Command, Option } from "@commander-js/extra-typings";
+import { type Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import {
@@ -65,8 +65,8 @@ export function addPolicyCommands(program: Command, io: Io, finish: Finish): voi
       ),
     )
     .addOption(collected("--label <K=V>", "label of the workload to try", parsePair))
-    .addOption(new Option("--runtime <name>", "container runtime of the workload to try (default: runc)"))
-    .addOption(new Option("--alone", "apply only the given policy, and ignore the cluster's policy"))
+    .option("--runtime <name>", "container runtime of the workload to try (default: runc)")
+    .option("--alone", "apply only the given policy, and ignore the cluster's policy")
     .addOption(jsonOption())
     .action(lazyAction(async () => (await import("./policy.ts")).policyExplain, { io, finish }));
 }

@@ -58,12 +58,7 @@ export function addIdentityCommands(parent: Command, io: Io, finish: Finish): vo
   const withFile = (name: string) =>
     clientCommand(identity, name)
       .option("--offline", "read or change the key file directly, while the agent is not running")
-      .addOption(
-        new Option(
-          "--identity-key <file>",
-          "the node's key file (default: identity.key in the data directory)",
-        ),
-      )
+      .option("--identity-key <file>", "the node's key file (default: identity.key in the data directory)")
       .addOption(jsonOption());
   withFile("show").description("print the node's id and public key")
     .option("--pem", "print only the public key, in PEM format for openssl")
@@ -108,26 +103,20 @@ function addProofCommands(program: Command, io: Io, finish: Finish): void {
   ofWorkload("verify").description(
     "verify the proofs of all runs of a workload or service, or an exported file given by its path",
   )
-    .addOption(
-      new Option(
-        "--file <file>",
-        "verify this file from `proof export` or `usage --export`; needs no running agent",
-      ),
+    .option(
+      "--file <file>",
+      "verify this file from `proof export` or `usage --export`; needs no running agent",
     )
-    .addOption(
-      new Option(
-        "--public-key <key>",
-        "for a file: public key of the node that you trust, in base64 or as a PEM file",
-      ),
+    .option(
+      "--public-key <key>",
+      "for a file: public key of the node that you trust, in base64 or as a PEM file",
     )
-    .addOption(
-      new Option("--node-id <ids>", "for a file: ids of the nodes that you trust, separated by commas"),
-    )
-    .addOption(new Option("--hash <hash>", "fail unless one of the proofs has this hash"))
+    .option("--node-id <ids>", "for a file: ids of the nodes that you trust, separated by commas")
+    .option("--hash <hash>", "fail unless one of the proofs has this hash")
     .action(lazyAction(async () => (await import("./proof.ts")).proofVerify, { io, finish }));
   ofWorkload("export").description(
     "print the proofs of all runs of a workload or service, for verification elsewhere",
   )
-    .addOption(new Option("-o, --output <file>", "write to this new file instead of standard output"))
+    .option("-o, --output <file>", "write to this new file instead of standard output")
     .action(lazyAction(async () => (await import("./proof.ts")).proofExport, { io, finish }));
 }

@@ -4,10 +4,10 @@
  * ../backup/.
  */
 
-import { type Command, Option } from "@commander-js/extra-typings";
+import { type Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, jsonOption, lazyAction, parsed } from "../../options/mod.ts";
+import { clientCommand, jsonOption, lazyAction, parsed, switchOption } from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parseTime } from "../../parse/backup_time.ts";
 import { parseCopies, parseVolumeSize } from "../../parse/mounts.ts";
@@ -92,15 +92,13 @@ function addCopyCommands(volume: Command, io: Io, finish: Finish): void {
     .addOption(copies())
     .addOption(minCopies())
     .addOption(
-      onlyFlag(
-        new Option(
-          "--snapshots",
-          "store the volume in a disk image, which supports snapshots, even if it is not mirrored",
-        ),
+      switchOption(
+        "--snapshots",
+        "store the volume in a disk image, which supports snapshots, even if it is not mirrored",
       ),
     )
     .addOption(
-      onlyFlag(new Option("--no-snapshots", "store the volume in a plain directory, unless it is mirrored")),
+      switchOption("--no-snapshots", "store the volume in a plain directory, unless it is mirrored"),
     )
     .addOption(
       onlyFlag(parsed("--size <bytes>", "size limit of the volume's disk image, e.g. 50g", parseVolumeSize)),

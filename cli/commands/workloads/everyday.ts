@@ -6,10 +6,20 @@
 import { type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, collected, jsonOption, lazyAction, parsed, switchOption } from "../../options/mod.ts";
+import {
+  clientCommand,
+  collected,
+  detachKeysOption,
+  envOption,
+  idOption,
+  jsonOption,
+  lazyAction,
+  parsed,
+  switchOption,
+} from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parsePointInTime } from "../../parse/duration.ts";
-import { parseEnvEntry, parseInteger, parseWorkloadId } from "../../parse/values.ts";
+import { parseInteger, parseWorkloadId } from "../../parse/values.ts";
 import type { CommandGroup } from "../program.ts";
 
 /** Maximum value of `--tail`, in lines. */
@@ -82,9 +92,7 @@ function parseStateFilter(text: string): string {
 export function addLogs(parent: Command, io: Io, finish: Finish): void {
   clientCommand(parent, "logs").description("print the logs of services or workloads")
     .argument("[ids...]", "services, applications or workloads (default: the current project)")
-    .addOption(
-      parsed("--id <id>", "id or name of the workload, as an alternative to the argument", parseWorkloadId),
-    )
+    .addOption(idOption())
     .option(
       "-f, --follow",
       "keep printing new output, even when a workload restarts or moves to another node",
@@ -130,20 +138,10 @@ export function addExec(parent: Command, io: Io, finish: Finish): void {
       "-T, --no-tty",
       "do not allocate a terminal (a service gets one by default when run from a terminal)",
     )
-    .addOption(
-      collected(
-        "-e, --env <K=V|K>",
-        "environment variable; K alone takes its value from your environment",
-        parseEnvEntry,
-      ),
-    )
+    .addOption(envOption())
     .option("-u, --user <user[:group]>", "user to run as, by name or uid")
     .option("-w, --workdir <dir>", "working directory")
-    .option(
-      "--detach-keys <keys>",
-      "key sequence that disconnects and leaves the process running",
-      "ctrl-p,ctrl-q",
-    )
+    .addOption(detachKeysOption())
     .passThroughOptions()
     .argument("[id...]", "the service or workload, followed by the command and its arguments")
     .usage("[options] ID COMMAND [ARGUMENT…]")

@@ -1,14 +1,16 @@
 /** Declares the commands for running workloads. They are separate from mod.ts, because cli/simple.ts contains only these. */
 
-import { type Command, Option } from "@commander-js/extra-typings";
+import { type Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import {
   clientCommand,
+  detachKeysOption,
   impliedOption,
   jsonOption,
   lazyAction,
   parsed,
+  switchOption,
   workloadCommand,
 } from "../../options/mod.ts";
 import { parseInteger, parseTtl } from "../../parse/values.ts";
@@ -41,7 +43,7 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
         ),
       ),
     )
-    .addOption(onlyFlag(new Option("--offsite", "copy from an offsite backup")))
+    .addOption(switchOption("--offsite", "copy from an offsite backup"))
     .action(async (source, target, options) => {
       if (options.at !== undefined || options.offsite) {
         const { copyFromBackup } = await import("./backup_files.ts");
@@ -72,11 +74,7 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
     "connect this terminal to a running workload's input and output",
   )
     .option("--no-stdin", "do not connect standard input")
-    .option(
-      "--detach-keys <keys>",
-      "key sequence that disconnects and leaves the process running",
-      "ctrl-p,ctrl-q",
-    )
+    .addOption(detachKeysOption())
     .option("--no-sig-proxy", "do not forward signals, such as Ctrl-C, to the workload")
     .addOption(
       parsed(

@@ -12,14 +12,13 @@ import {
   collected,
   graceOption,
   grantOption,
+  idOption,
   impliedOption,
   jsonOption,
   lazyAction,
-  parsed,
   switchOption,
 } from "../../../options/mod.ts";
 import { onlyFlag } from "../../../options/settings.ts";
-import { parseWorkloadId } from "../../../parse/values.ts";
 
 /** Adds `stop` to `parent`, which is the top level or, as in the upstream Go program, `cluster`. */
 export function addStopCommand(parent: Command, io: Io, finish: Finish): void {
@@ -148,8 +147,6 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
 function targetCommand(parent: Command, name: string) {
   return clientCommand(parent, name)
     .argument("[ids...]", "services of the project, APP, APP/SERVICE, or workloads")
-    .addOption(
-      parsed("--id <id>", "id or name of the workload, as an alternative to the argument", parseWorkloadId),
-    )
+    .addOption(idOption())
     .addOption(jsonOption());
 }

@@ -8,7 +8,7 @@ import { type Command, Option } from "@commander-js/extra-typings";
 import { MAX_KEPT_BACKUPS } from "../../../../agent/spec/backup_plan.ts";
 import type { Finish } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
-import { clientCommand, jsonOption, lazyAction, parsed } from "../../../options/mod.ts";
+import { clientCommand, jsonOption, lazyAction, parsed, switchOption } from "../../../options/mod.ts";
 import { parseIntervalSeconds } from "../../../parse/backup.ts";
 import { parseTime } from "../../../parse/backup_time.ts";
 import { parseInteger } from "../../../parse/values.ts";
@@ -53,11 +53,9 @@ export function addOffsiteCommands(parent: Command, io: Io, finish: Finish): voi
       "file with the recovery key that encrypts the backups, or - for standard input (default: the current key, or a new one)",
     )
     .addOption(
-      onlyFlag(
-        new Option(
-          "--take-over",
-          "use a target that another cluster backs up to; that cluster then stops backing up to it",
-        ),
+      switchOption(
+        "--take-over",
+        "use a target that another cluster backs up to; that cluster then stops backing up to it",
       ),
     )
     .addOption(jsonOption())
@@ -101,11 +99,9 @@ export function addOffsiteCommands(parent: Command, io: Io, finish: Finish): voi
     )
     .addOption(at())
     .addOption(
-      onlyFlag(
-        new Option(
-          "--read-only",
-          "do not write to the target, so that you can test recovery while the real cluster is running",
-        ),
+      switchOption(
+        "--read-only",
+        "do not write to the target, so that you can test recovery while the real cluster is running",
       ),
     )
     .addOption(
@@ -116,7 +112,7 @@ export function addOffsiteCommands(parent: Command, io: Io, finish: Finish): voi
         ).choices(["current", "keep"] as const),
       ),
     )
-    .addOption(onlyFlag(new Option("-y, --yes", "with --read-only: do not ask for confirmation")))
+    .addOption(switchOption("-y, --yes", "with --read-only: do not ask for confirmation"))
     .addOption(jsonOption())
     .action(lazyAction(async () => (await commands()).recover, { io, finish }));
 }
