@@ -371,9 +371,8 @@ export class Serf implements AsyncDisposable {
   }
 
   #living(): string[] {
-    return [...this.#core.members.values()].filter(({ status }) => status === MemberStatus.alive).map((
-      { name },
-    ) => name);
+    const members = [...this.#core.members.values()];
+    return members.filter(({ status }) => status === MemberStatus.alive).map(({ name }) => name);
   }
 
   /**
