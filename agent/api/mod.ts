@@ -8,13 +8,14 @@
 
 import type { HandlerContext } from "@connectrpc/connect";
 import { Mutex } from "async-mutex";
-import { Counter, type Registry } from "prom-client";
+import type { Registry } from "prom-client";
 import type { Ballast } from "../../runtime/machine/ballast.ts";
 import { cannot } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { DesiredState } from "../apps/desired_state.ts";
 import type { Calls } from "../calls/mod.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";
+import { eventMetrics } from "../rpc/metrics.ts";
 import type { SchedulingSubsystem } from "../scheduling/mod.ts";
 import type { NodeContext } from "../subsystem.ts";
 import { AuditLog } from "./audit/audit_log.ts";
@@ -25,7 +26,6 @@ import { httpApp } from "./http/mod.ts";
 import type { Cluster } from "../cluster/state/mod.ts";
 import type { AgentConfig, HostPort } from "../config.ts";
 import type { Audit } from "../rpc/audit_entry.ts";
-import type { CallOutcome } from "../rpc/count_calls.ts";
 import { clientName } from "../rpc/principal.ts";
 import { CallLimits } from "./call_limits.ts";
 import { bearerOf, type GuardPolicy, localToken } from "./guard.ts";
@@ -125,7 +125,7 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
     apps: desired.apps,
   };
   await using stack = new AsyncDisposableStack();
-  const counters = new ApiMetrics(registry);
+  const counters = apiCounters(registry);
   const logins = token === undefined ? undefined : {
     sessions: new BrowserSessions(token, await SessionList.open(config.dataDir, log)),
     codes: new LoginCodes(),
@@ -145,10 +145,10 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
     core,
     ballast,
     log,
-    count: counters.call,
+    count: (outcome) => counters.calls.inc({ ...outcome }),
     shutdown: shutdown.signal,
   });
-  const onRefused = counters.refusedConnection;
+  const onRefused = () => counters.refused.inc();
   const grpc = stack.use(
     await listenApi({
       address: config.grpcBindAddr,
@@ -172,7 +172,7 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
     services: apis.map(({ service }) => service),
     metrics: () => metrics.text(),
     ready,
-    count: counters.httpRequest,
+    count: (code) => counters.http.inc({ code }),
   });
   const http = stack.use(
     await listenHttp(app, {
@@ -271,41 +271,18 @@ function openHosts(
   return hosts;
 }
 
-/** Metrics of the API: gRPC, Connect and plain HTTP. */
-class ApiMetrics {
-  readonly #calls: Counter;
-  readonly #http: Counter;
-  readonly #refused: Counter;
-
-  constructor(registry: Registry) {
-    const registers = [registry];
-    this.#calls = new Counter({
-      name: "hypercore_api_calls_total",
-      help:
-        "API calls by method and outcome; calls beyond a limit end with resource_exhausted or invalid_argument",
-      labelNames: ["method", "code"],
-      registers,
-    });
-    this.#http = new Counter({
-      name: "hypercore_http_requests_total",
-      help: "HTTP API requests by status",
-      labelNames: ["code"],
-      registers,
-    });
-    this.#refused = new Counter({
-      name: "hypercore_api_refused_connections_total",
-      help:
-        "API connections, gRPC or HTTP, closed at the connection limit: evicted ones without an accepted call, and refused new ones",
-      registers,
-    });
-  }
-
-  /** Counts a gRPC or Connect call. */
-  readonly call = (outcome: CallOutcome): void => this.#calls.inc({ ...outcome });
-
-  /** Counts a response of the plain HTTP API. */
-  readonly httpRequest = (code: number): void => this.#http.inc({ code });
-
-  /** Counts a connection that was rejected because the connection limit was reached. */
-  readonly refusedConnection = (): void => this.#refused.inc();
+/** Registers the metrics of the API: gRPC, Connect and plain HTTP. */
+function apiCounters(registry: Registry) {
+  const { counter } = eventMetrics(registry);
+  const calls = counter(
+    "hypercore_api_calls_total",
+    "API calls by method and outcome; calls beyond a limit end with resource_exhausted or invalid_argument",
+    ["method", "code"],
+  );
+  const http = counter("hypercore_http_requests_total", "HTTP API requests by status", ["code"]);
+  const refused = counter(
+    "hypercore_api_refused_connections_total",
+    "API connections, gRPC or HTTP, closed at the connection limit: evicted ones without an accepted call, and refused new ones",
+  );
+  return { calls, http, refused };
 }

@@ -12,7 +12,7 @@ import type { NodeContext } from "../subsystem.ts";
 import { Members, type NodeKeys } from "./members/mod.ts";
 import {
   loadPeerCertificate,
-  PeerMetrics,
+  peerMetrics,
   PeerNetwork,
   PROXY_CERTIFICATE_FILE,
   serveInstance,
@@ -127,7 +127,7 @@ export async function openMember(node: NodeContext, options: MemberOptions): Pro
   const { enrolled } = members;
   // The callbacks can refer to `network`, because they only run when the metrics are scraped, after the port
   // has been opened.
-  const metrics = new PeerMetrics(registry, {
+  const observe = peerMetrics(registry, {
     incoming: () => network.incoming,
     outgoing: () => network.outgoing,
     pending: () => network.pending,
@@ -141,7 +141,7 @@ export async function openMember(node: NodeContext, options: MemberOptions): Pro
       clusterKeys,
       identity,
       admission: enrolled,
-      observe: (observation) => metrics.observe(observation),
+      observe,
       log,
     }),
   );

@@ -1,8 +1,13 @@
-import { Counter, Gauge, type Registry } from "prom-client";
+import { Counter, Gauge, Histogram, type Registry } from "prom-client";
 import type { MetricsRegistry } from "../../gossip/metrics.ts";
 
-/** Returns functions that register metrics without labels, whose values are read at each scrape. */
-export function polledMetrics(registry: Registry): MetricsRegistry {
+interface PolledMetrics extends MetricsRegistry {
+  /** Registers a gauge with one label. `read` returns a number for each value of the label. */
+  gaugeBy(label: string, name: string, help: string, read: () => [string, number][]): void;
+}
+
+/** Returns functions that register metrics, whose values are read at each scrape. */
+export function polledMetrics(registry: Registry): PolledMetrics {
   const registers = [registry];
   return {
     gauge(name, help, read) {
@@ -12,6 +17,18 @@ export function polledMetrics(registry: Registry): MetricsRegistry {
         registers,
         collect() {
           this.set(read());
+        },
+      });
+    },
+    gaugeBy(label, name, help, read) {
+      new Gauge({
+        name,
+        help,
+        labelNames: [label],
+        registers,
+        collect() {
+          this.reset();
+          for (const [key, value] of read()) this.set({ [label]: key }, value);
         },
       });
     },
@@ -26,5 +43,16 @@ export function polledMetrics(registry: Registry): MetricsRegistry {
         },
       });
     },
+  };
+}
+
+/** Returns functions that register metrics, which the caller updates at each event. */
+export function eventMetrics(registry: Registry) {
+  const registers = [registry];
+  return {
+    counter: (name: string, help: string, labelNames: string[] = []) =>
+      new Counter({ name, help, labelNames, registers }),
+    histogram: (name: string, help: string, options: { buckets: number[]; labelNames?: string[] }) =>
+      new Histogram({ name, help, ...options, registers }),
   };
 }

@@ -4,7 +4,7 @@
  * a cluster, and declares what it needs from higher subsystems in context.ts and volume_provider.ts.
  */
 
-import { Counter, Gauge, Histogram, type Registry } from "prom-client";
+import type { Registry } from "prom-client";
 import type { HostNetwork } from "../../runtime/network/host_network.ts";
 import type { DiskWatchOptions } from "./disk_watch.ts";
 import { setTimer } from "../../runtime/lib/async.ts";
@@ -12,7 +12,7 @@ import { WorkloadSecrets } from "../cluster/secrets/workload_secrets.ts";
 import { impairmentOf } from "../cluster/core/liveness/impairment.ts";
 import type { AgentConfig } from "../config.ts";
 import { agentPorts, tcpPortNumbers } from "../spec/host/agent_ports.ts";
-import { polledMetrics } from "../rpc/metrics.ts";
+import { eventMetrics, polledMetrics } from "../rpc/metrics.ts";
 import type { NodeContext } from "../subsystem.ts";
 import { type AdmissionPolicies, NodeDevices } from "./admission.ts";
 import {
@@ -184,24 +184,17 @@ export function parseContext(config: AgentConfig) {
  * the workload manager.
  */
 function observer(registry: Registry): (observation: Observation) => void {
-  const registers = [registry];
-  const spawn = new Histogram({
-    name: "hypercore_spawn_duration_seconds",
-    help: "Time from a spawn request to a running container with a route, seconds",
-    labelNames: ["outcome"],
-    buckets: SPAWN_BUCKETS,
-    registers,
-  });
-  const restarts = new Counter({
-    name: "hypercore_workload_restarts_total",
-    help: "Restarts of workloads after an exit",
-    registers,
-  });
-  const changes = new Counter({
-    name: "hypercore_state_changes_total",
-    help: "Events of the workloads on this node, such as starts, exits and changes of health",
-    registers,
-  });
+  const { counter, histogram } = eventMetrics(registry);
+  const spawn = histogram(
+    "hypercore_spawn_duration_seconds",
+    "Time from a spawn request to a running container with a route, seconds",
+    { buckets: SPAWN_BUCKETS, labelNames: ["outcome"] },
+  );
+  const restarts = counter("hypercore_workload_restarts_total", "Restarts of workloads after an exit");
+  const changes = counter(
+    "hypercore_state_changes_total",
+    "Events of the workloads on this node, such as starts, exits and changes of health",
+  );
   return (observation) => {
     switch (observation.kind) {
       case "spawn":
@@ -218,28 +211,21 @@ function addMetrics(
   registry: Registry,
   { manager, later }: { manager: WorkloadManager; later: HigherSubsystems },
 ): void {
-  const registers = [registry];
-  const { gauge, counter } = polledMetrics(registry);
+  const { gauge, gaugeBy, counter } = polledMetrics(registry);
   gauge(
     "hypercore_workload_count",
     "Workloads that are running on this node",
     () => manager.list().filter(({ phase }) => phase === "running").length,
   );
-  new Gauge({
-    name: "hypercore_workloads",
-    help: "Workloads on this node by status",
-    labelNames: ["status"],
-    registers,
-    collect() {
-      const node = { name: "", conditions: later.cluster?.conditions() ?? [], isOutdated: false };
-      const statuses = manager.list().map((each) => {
-        const state = { ...workloadState(each, ""), mirrored: manager.isMirrored(each) };
-        return impairmentOf(state, node)?.status ?? state.status;
-      });
-      for (const status of [...PHASES, "stalled"]) {
-        this.set({ status }, statuses.filter((each) => each === status).length);
-      }
-    },
+  gaugeBy("status", "hypercore_workloads", "Workloads on this node by status", () => {
+    const node = { name: "", conditions: later.cluster?.conditions() ?? [], isOutdated: false };
+    const statuses = manager.list().map((each) => {
+      const state = { ...workloadState(each, ""), mirrored: manager.isMirrored(each) };
+      return impairmentOf(state, node)?.status ?? state.status;
+    });
+    return [...PHASES, "stalled"].map((
+      status,
+    ) => [status, statuses.filter((each) => each === status).length]);
   });
   gauge(
     "hypercore_unhealthy_workloads",

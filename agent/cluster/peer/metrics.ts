@@ -1,5 +1,6 @@
-import { Counter, Gauge, Histogram, type Registry } from "prom-client";
+import type { Registry } from "prom-client";
 import type { CallOutcome } from "../../rpc/count_calls.ts";
+import { eventMetrics, polledMetrics } from "../../rpc/metrics.ts";
 import type { HandshakeRefusal } from "./handshake/messages.ts";
 
 /** Event of a connection between nodes, for the metrics. */
@@ -23,72 +24,56 @@ export type Observe = (observation: PeerObservation) => void;
 
 const SECONDS = [0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10];
 
-/** Prometheus metrics of connections between nodes. */
-export class PeerMetrics {
-  readonly observe: Observe;
-
-  constructor(
-    registry: Registry,
-    gauges: { incoming: () => number; outgoing: () => number; pending: () => number },
-  ) {
-    const registers = [registry];
-    const handshakes = new Histogram({
-      name: "hypercore_peer_handshake_duration_seconds",
-      help: "Time to open an authenticated connection between nodes, seconds",
-      labelNames: ["direction"],
-      buckets: SECONDS,
-      registers,
-    });
-    const failures = new Counter({
-      name: "hypercore_peer_handshake_failures_total",
-      help: "Connections between nodes that failed before authentication",
-      labelNames: ["direction", "reason"],
-      registers,
-    });
-    const calls = new Counter({
-      name: "hypercore_peer_calls_total",
-      help: "Calls from other nodes by method and outcome",
-      labelNames: ["method", "code"],
-      registers,
-    });
-    const streams = new Counter({
-      name: "hypercore_peer_gossip_streams_total",
-      help: "Gossip connections accepted on the gossip port",
-      registers,
-    });
-    new Gauge({
-      name: "hypercore_peer_connections",
-      help: "Open connections between nodes",
-      labelNames: ["direction"],
-      registers,
-      collect() {
-        this.set({ direction: "in" }, gauges.incoming());
-        this.set({ direction: "out" }, gauges.outgoing());
-      },
-    });
-    new Gauge({
-      name: "hypercore_peer_pending_connections",
-      help: "Connections to the gossip port without an identified protocol",
-      registers,
-      collect() {
-        this.set(gauges.pending());
-      },
-    });
-    this.observe = (seen) => {
-      switch (seen.kind) {
-        case "accepted":
-          return handshakes.observe({ direction: "in" }, seen.ms / 1000);
-        case "dialled":
-          return handshakes.observe({ direction: "out" }, seen.ms / 1000);
-        case "refused":
-          return failures.inc({ direction: "in", reason: seen.reason });
-        case "dial-failed":
-          return failures.inc({ direction: "out", reason: seen.reason });
-        case "call":
-          return calls.inc({ method: seen.method, code: seen.code });
-        case "stream":
-          return streams.inc();
-      }
-    };
-  }
+/** Registers the metrics of connections between nodes, and returns a function that updates them. */
+export function peerMetrics(
+  registry: Registry,
+  gauges: { incoming: () => number; outgoing: () => number; pending: () => number },
+): Observe {
+  const { gauge, gaugeBy } = polledMetrics(registry);
+  const { counter, histogram } = eventMetrics(registry);
+  const handshakes = histogram(
+    "hypercore_peer_handshake_duration_seconds",
+    "Time to open an authenticated connection between nodes, seconds",
+    { buckets: SECONDS, labelNames: ["direction"] },
+  );
+  const failures = counter(
+    "hypercore_peer_handshake_failures_total",
+    "Connections between nodes that failed before authentication",
+    ["direction", "reason"],
+  );
+  const calls = counter("hypercore_peer_calls_total", "Calls from other nodes by method and outcome", [
+    "method",
+    "code",
+  ]);
+  const streams = counter(
+    "hypercore_peer_gossip_streams_total",
+    "Gossip connections accepted on the gossip port",
+  );
+  gaugeBy(
+    "direction",
+    "hypercore_peer_connections",
+    "Open connections between nodes",
+    () => [["in", gauges.incoming()], ["out", gauges.outgoing()]],
+  );
+  gauge(
+    "hypercore_peer_pending_connections",
+    "Connections to the gossip port without an identified protocol",
+    gauges.pending,
+  );
+  return (seen) => {
+    switch (seen.kind) {
+      case "accepted":
+        return handshakes.observe({ direction: "in" }, seen.ms / 1000);
+      case "dialled":
+        return handshakes.observe({ direction: "out" }, seen.ms / 1000);
+      case "refused":
+        return failures.inc({ direction: "in", reason: seen.reason });
+      case "dial-failed":
+        return failures.inc({ direction: "out", reason: seen.reason });
+      case "call":
+        return calls.inc({ method: seen.method, code: seen.code });
+      case "stream":
+        return streams.inc();
+    }
+  };
 }

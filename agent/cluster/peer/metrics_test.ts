@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { Registry } from "prom-client";
-import { PeerMetrics } from "./metrics.ts";
+import { peerMetrics } from "./metrics.ts";
 
 Deno.test("connection metrics count failures by reason", async () => {
   const registry = new Registry();
-  const { observe } = new PeerMetrics(registry, { incoming: () => 3, outgoing: () => 2, pending: () => 1 });
+  const observe = peerMetrics(registry, { incoming: () => 3, outgoing: () => 2, pending: () => 1 });
   observe({ kind: "accepted", ms: 4 });
   observe({ kind: "dialled", ms: 4 });
   observe({ kind: "stream" });

@@ -8,6 +8,6 @@ export { loadPeerCertificate, PROXY_CERTIFICATE_FILE } from "./certificate.ts";
 export { NO_TIMEOUT } from "./client.ts";
 export type { PeerAddress } from "./handshake/dial.ts";
 export { serveInstance } from "./instances.ts";
-export { PeerMetrics } from "./metrics.ts";
+export { peerMetrics } from "./metrics.ts";
 export { type PeerLocation, PeerNetwork } from "./network.ts";
 export { WITH_GRACE } from "./session.ts";

@@ -12,7 +12,7 @@
  */
 
 import { fromBinary } from "@bufbuild/protobuf";
-import { Gauge, type Registry } from "prom-client";
+import type { Registry } from "prom-client";
 import { systemRandom } from "../../../gossip/mod.ts";
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RequestRecordSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
@@ -307,19 +307,10 @@ export function addClusterMetrics(
   registry: Registry,
   { membership, core, events }: Pick<Cluster, "membership" | "core" | "events">,
 ): void {
-  const registers = [registry];
-  const { gauge, counter } = polledMetrics(registry);
-  new Gauge({
-    name: "hypercore_members",
-    help: "Members of the cluster by status",
-    labelNames: ["status"],
-    registers,
-    collect() {
-      const members = [...membership.members().values()];
-      for (const status of ["alive", "leaving", "left", "failed"]) {
-        this.set({ status }, members.filter((member) => member.status === status).length);
-      }
-    },
+  const { gauge, gaugeBy, counter } = polledMetrics(registry);
+  gaugeBy("status", "hypercore_members", "Members of the cluster by status", () => {
+    const members = Map.groupBy(membership.members().values(), ({ status }): string => status);
+    return ["alive", "leaving", "left", "failed"].map((status) => [status, members.get(status)?.length ?? 0]);
   });
   gauge("hypercore_serf_queue_depth", "Queued gossip messages", () => membership.serf.queueDepth.total);
   counter(
@@ -348,13 +339,10 @@ export function addClusterMetrics(
     "Readers of cluster events disconnected for being slow",
     () => events.cutOff,
   );
-  new Gauge({
-    name: "hypercore_cluster_size",
-    help: "Number of cluster records in memory, by kind",
-    labelNames: ["kind"],
-    registers,
-    collect() {
-      for (const [kind, size] of Object.entries(core.sizes)) this.set({ kind }, size);
-    },
-  });
+  gaugeBy(
+    "kind",
+    "hypercore_cluster_size",
+    "Number of cluster records in memory, by kind",
+    () => Object.entries(core.sizes),
+  );
 }

@@ -5,11 +5,12 @@
  * the keys, and node_beacon.ts has the measurements.
  */
 
-import { Counter, Gauge, Histogram, type Registry } from "prom-client";
+import { Gauge, type Registry } from "prom-client";
 import { BeaconService } from "../../../proto/gen/hypercore/v1/beacon_pb.ts";
 import { IdentityService } from "../../../proto/gen/hypercore/v1/identity_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { eventMetrics } from "../../rpc/metrics.ts";
 import { stateClaim } from "./signatures.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { ClusterEffect } from "../../cluster/core/contract.ts";
@@ -61,8 +62,7 @@ export interface Beacon extends Feature {
 export async function openBeacon(options: BeaconOptions): Promise<Beacon> {
   const { config, version, identity, engine, onChange, registry, log } = options;
   const { nodeName } = config;
-  const metrics = new BeaconMetrics(registry);
-  const observe = (observation: BeaconObservation) => metrics.observe(observation);
+  const observe = observer(registry);
   const beacon = await NodeBeacon.open({
     identity,
     nodeName,
@@ -131,69 +131,56 @@ const LATENCY_BUCKETS_MS = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 5_000];
 /** Names of the gauge for the registry's connection: upstream's program uses the first, and its guide the second. */
 const CONNECTED_NAMES = ["hypercore_ibrl_beacon_connected", "ibrl_beacon_connected"];
 
-/** Metrics about beacons. The names that begin with `ibrl_` come from upstream's integration guide. */
-class BeaconMetrics {
-  readonly #connected: Gauge[];
-  readonly #attestations: Counter;
-  readonly #latency: Histogram;
-  readonly #refused: Counter;
-
-  constructor(registry: Registry) {
-    const registers = [registry];
-    this.#connected = CONNECTED_NAMES.map((name) =>
-      new Gauge({
-        name,
-        help: "Whether this node is registered with the beacon registry; 0 in standalone mode",
-        registers,
-      })
-    );
-    this.#attestations = new Counter({
-      name: "ibrl_beacon_attestations_total",
-      help:
-        "Attestations by kind: signed or refused for other nodes, requested from other nodes and verified or rejected",
-      labelNames: ["type", "result"],
-      registers,
-    });
-    this.#latency = new Histogram({
-      name: "ibrl_beacon_attestation_latency_ms",
-      help: "Time to request and verify another node's attestation, milliseconds",
-      buckets: LATENCY_BUCKETS_MS,
-      registers,
-    });
-    this.#refused = new Counter({
-      name: "hypercore_states_refused_total",
-      help: "Rejected states of other nodes (forged, replayed or damaged), by path",
-      labelNames: ["via"],
-      registers,
-    });
-    for (const via of ["event", "owner", "relay"]) this.#refused.inc({ via }, 0);
-    for (const gauge of this.#connected) gauge.set(0);
-    // Initialize all counters to zero, so that Prometheus counts their first increment when it computes a
-    // rate.
-    for (const type of ATTESTATION_TYPES) {
-      for (const result of ["signed", "answer-refused", "verified", "refused"]) {
-        this.#attestations.inc({ type, result }, 0);
-      }
+/**
+ * Registers the metrics about beacons, and returns a function that updates them. The names that begin with `ibrl_`
+ * come from upstream's integration guide.
+ */
+function observer(registry: Registry): (observation: BeaconObservation) => void {
+  const { counter, histogram } = eventMetrics(registry);
+  const connected = CONNECTED_NAMES.map((name) =>
+    new Gauge({
+      name,
+      help: "Whether this node is registered with the beacon registry; 0 in standalone mode",
+      registers: [registry],
+    })
+  );
+  const attestations = counter(
+    "ibrl_beacon_attestations_total",
+    "Attestations by kind: signed or refused for other nodes, requested from other nodes and verified or rejected",
+    ["type", "result"],
+  );
+  const latency = histogram(
+    "ibrl_beacon_attestation_latency_ms",
+    "Time to request and verify another node's attestation, milliseconds",
+    { buckets: LATENCY_BUCKETS_MS },
+  );
+  const refused = counter(
+    "hypercore_states_refused_total",
+    "Rejected states of other nodes (forged, replayed or damaged), by path",
+    ["via"],
+  );
+  for (const via of ["event", "owner", "relay"]) refused.inc({ via }, 0);
+  for (const gauge of connected) gauge.set(0);
+  // Initialize all counters to zero, so that Prometheus counts their first increment when it computes a
+  // rate.
+  for (const type of ATTESTATION_TYPES) {
+    for (const result of ["signed", "answer-refused", "verified", "refused"]) {
+      attestations.inc({ type, result }, 0);
     }
   }
-
-  /**
-   * Updates the Prometheus metrics for an attestation, a rejected node state, or a change of the connection
-   * to the beacon registry.
-   */
-  observe(observation: BeaconObservation): void {
+  return (observation) => {
     switch (observation.kind) {
       case "answered": {
         const { type, result } = observation;
-        return this.#attestations.inc({ type, result: result === "signed" ? result : "answer-refused" });
+        return attestations.inc({ type, result: result === "signed" ? result : "answer-refused" });
       }
       case "asked":
-        this.#attestations.inc({ type: observation.type, result: observation.result });
-        return this.#latency.observe(observation.latencyMs);
+        attestations.inc({ type: observation.type, result: observation.result });
+        return latency.observe(observation.latencyMs);
       case "state-refused":
-        return this.#refused.inc({ via: observation.via });
+        return refused.inc({ via: observation.via });
       case "registry":
-        return this.#connected.forEach((gauge) => gauge.set(observation.isConnected ? 1 : 0));
+        return connected.forEach((gauge) => gauge.set(observation.isConnected ? 1 : 0));
     }
-  }
+  };
 }

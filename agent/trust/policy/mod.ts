@@ -4,12 +4,13 @@
  * The other files parse and evaluate them, without side effects.
  */
 
-import { Counter, Histogram, type Registry } from "prom-client";
+import type { Registry } from "prom-client";
 import type { PolicyContext, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { PolicyService } from "../../../proto/gen/hypercore/v1/policy_pb.ts";
 import { setTimer } from "../../../runtime/lib/async.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { AgentConfig } from "../../config.ts";
+import { eventMetrics } from "../../rpc/metrics.ts";
 import { type Candidate, policyContext } from "./candidates.ts";
 import { clientApi, READ } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
@@ -44,8 +45,7 @@ export interface Policies extends Feature {
  */
 export async function openPolicies(options: PoliciesOptions): Promise<Policies> {
   const { config, nodeId, candidates, onReload, registry, log } = options;
-  const metrics = new PolicyMetrics(registry);
-  const observe = (observation: PolicyObservation) => metrics.observe(observation);
+  const observe = observer(registry);
   await using stack = new AsyncDisposableStack();
   const store = stack.use(
     new PolicyStore({
@@ -88,54 +88,32 @@ export async function openPolicies(options: PoliciesOptions): Promise<Policies> 
  */
 const LATENCY_BUCKETS_MS = [0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250];
 
-/** Metrics of the placement policies. */
-class PolicyMetrics {
-  readonly #violations: Counter;
-  readonly #evaluations: Counter;
-  readonly #latency: Histogram;
-  readonly #reloads: Counter;
-
-  constructor(registry: Registry) {
-    const registers = [registry];
-    this.#violations = new Counter({
-      name: "ibrl_policy_violations_total",
-      help: "Violations by rule and by enforcement",
-      labelNames: ["rule", "mode"],
-      registers,
-    });
-    this.#evaluations = new Counter({
-      name: "ibrl_policy_evaluations_total",
-      help: "Evaluations of a policy",
-      labelNames: ["outcome"],
-      registers,
-    });
-    this.#latency = new Histogram({
-      name: "ibrl_policy_evaluation_latency_ms",
-      help: "Duration of a policy evaluation, milliseconds",
-      buckets: LATENCY_BUCKETS_MS,
-      registers,
-    });
-    this.#reloads = new Counter({
-      name: "hypercore_policy_reloads_total",
-      help: "Reloads of changed policy files",
-      labelNames: ["outcome"],
-      registers,
-    });
-    // Initialize the counter of each outcome to zero, so that Prometheus rates include the first event.
-    for (const outcome of ["admitted", "refused", "failed"]) this.#evaluations.inc({ outcome }, 0);
-    for (const outcome of ["ok", "failed"]) this.#reloads.inc({ outcome }, 0);
-  }
-
-  /** Updates the metrics after an event. */
-  observe(observation: PolicyObservation): void {
+/** Registers the metrics of the placement policies, and returns a function that updates them. */
+function observer(registry: Registry): (observation: PolicyObservation) => void {
+  const { counter, histogram } = eventMetrics(registry);
+  const violations = counter("ibrl_policy_violations_total", "Violations by rule and by enforcement", [
+    "rule",
+    "mode",
+  ]);
+  const evaluations = counter("ibrl_policy_evaluations_total", "Evaluations of a policy", ["outcome"]);
+  const latency = histogram(
+    "ibrl_policy_evaluation_latency_ms",
+    "Duration of a policy evaluation, milliseconds",
+    { buckets: LATENCY_BUCKETS_MS },
+  );
+  const reloads = counter("hypercore_policy_reloads_total", "Reloads of changed policy files", ["outcome"]);
+  // Initialize the counter of each outcome to zero, so that Prometheus rates include the first event.
+  for (const outcome of ["admitted", "refused", "failed"]) evaluations.inc({ outcome }, 0);
+  for (const outcome of ["ok", "failed"]) reloads.inc({ outcome }, 0);
+  return (observation) => {
     switch (observation.kind) {
       case "evaluation":
-        this.#evaluations.inc({ outcome: observation.outcome });
-        return this.#latency.observe(observation.durationMs);
+        evaluations.inc({ outcome: observation.outcome });
+        return latency.observe(observation.durationMs);
       case "violation":
-        return this.#violations.inc({ rule: observation.rule, mode: observation.mode });
+        return violations.inc({ rule: observation.rule, mode: observation.mode });
       case "reload":
-        return this.#reloads.inc({ outcome: observation.outcome });
+        return reloads.inc({ outcome: observation.outcome });
     }
-  }
+  };
 }

@@ -5,7 +5,7 @@
  */
 
 import type { HandlerContext } from "@connectrpc/connect";
-import { Counter, Histogram, type Registry } from "prom-client";
+import type { Registry } from "prom-client";
 import { systemRandom } from "../../../gossip/random.ts";
 import {
   ExportProofRequestSchema,
@@ -18,6 +18,7 @@ import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { setTimer } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { eventMetrics } from "../../rpc/metrics.ts";
 import type { IdentityClaim, NodeIdentity } from "../beacon/identity.ts";
 import { verifiedClaim } from "../beacon/mod.ts";
 import type { BeaconSources, NodeBeacon } from "../beacon/node_beacon.ts";
@@ -94,8 +95,7 @@ export function openProofs(
   { config, identity, manager, engine, onProofs, registry, log }: ProofsOptions,
 ): Proofs {
   const { nodeName } = config;
-  const metrics = new ProofMetrics(registry);
-  const observe = (observation: ProofObservation) => metrics.observe(observation);
+  const observe = observer(registry);
   let isInCluster = (_id: string) => false;
   const dir = `${config.dataDir}/${PROOFS_DIR}`;
   const logs = new ProofLogs({ dir, log, isInCluster: (id) => isInCluster(id) });
@@ -212,62 +212,39 @@ function remoteVerifier(
 const LATENCY_BUCKETS_MS = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 5_000];
 
 /**
- * Metrics about proofs, the workloads' signed reports of resource use. The metrics have the same names as in
- * the upstream Go implementation.
+ * Registers the metrics about proofs, and returns a function that updates them. The metrics have the same
+ * names as in the upstream Go implementation.
  */
-class ProofMetrics {
-  readonly #generation: Histogram;
-  readonly #aggregation: Histogram;
-  readonly #verifications: Counter;
-  readonly #failures: Counter;
-  readonly #unmade: Counter;
-
-  constructor(registry: Registry) {
-    const registers = [registry];
-    const buckets = LATENCY_BUCKETS_MS;
-    this.#generation = new Histogram({
-      name: "ibrl_proof_generation_latency_ms",
-      help: "Time to measure, sign and store a proof, milliseconds",
-      buckets,
-      registers,
-    });
-    this.#aggregation = new Histogram({
-      name: "ibrl_proof_aggregation_latency_ms",
-      help: "Duration of a round of proofs for all running workloads, milliseconds",
-      buckets,
-      registers,
-    });
-    this.#verifications = new Counter({
-      name: "ibrl_proof_verifications_total",
-      help: "Verifications of proofs by result",
-      labelNames: ["result"],
-      registers,
-    });
-    this.#failures = new Counter({
-      name: "ibrl_proof_verification_failures",
-      help: "Verifications that found a proof invalid",
-      registers,
-    });
-    this.#unmade = new Counter({
-      name: "hypercore_proof_failures_total",
-      help: "Failed proofs",
-      registers,
-    });
-    for (const result of ["VALID", "INVALID", "UNKNOWN"]) this.#verifications.inc({ result }, 0);
-  }
-
-  /** Updates the metrics after an event. */
-  observe(observation: ProofObservation): void {
+function observer(registry: Registry): (observation: ProofObservation) => void {
+  const { counter, histogram } = eventMetrics(registry);
+  const buckets = LATENCY_BUCKETS_MS;
+  const generation = histogram(
+    "ibrl_proof_generation_latency_ms",
+    "Time to measure, sign and store a proof, milliseconds",
+    { buckets },
+  );
+  const aggregation = histogram(
+    "ibrl_proof_aggregation_latency_ms",
+    "Duration of a round of proofs for all running workloads, milliseconds",
+    { buckets },
+  );
+  const verifications = counter("ibrl_proof_verifications_total", "Verifications of proofs by result", [
+    "result",
+  ]);
+  const failures = counter("ibrl_proof_verification_failures", "Verifications that found a proof invalid");
+  const unmade = counter("hypercore_proof_failures_total", "Failed proofs");
+  for (const result of ["VALID", "INVALID", "UNKNOWN"]) verifications.inc({ result }, 0);
+  return (observation) => {
     switch (observation.kind) {
       case "generated":
-        return this.#generation.observe(observation.durationMs);
+        return generation.observe(observation.durationMs);
       case "aggregated":
-        return this.#aggregation.observe(observation.durationMs);
+        return aggregation.observe(observation.durationMs);
       case "failed":
-        return this.#unmade.inc();
+        return unmade.inc();
       case "verified":
-        this.#verifications.inc({ result: observation.result });
-        if (observation.result === "INVALID") this.#failures.inc();
+        verifications.inc({ result: observation.result });
+        if (observation.result === "INVALID") failures.inc();
     }
-  }
+  };
 }
