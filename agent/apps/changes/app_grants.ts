@@ -3,6 +3,7 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ChangeGrantsRequest } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { entryFor, isClusterGrant, splitEntry } from "../../../runtime/access/allowlist.ts";
+import { releasing } from "../../cluster/state/locks.ts";
 import { clusterGrants, requireClusterGrants } from "../../spec/grants.ts";
 import type { AppLocks } from "../store/app_locks.ts";
 import type { AppStore } from "../store/app_store.ts";
@@ -53,19 +54,15 @@ export async function changeGrants(
     throw cannot(action, "invalid", "each must be app:NAME:docker-socket or app:NAME:share:ADDRESS");
   }
   for (const [name, own] of Map.groupBy(entries, ({ application }) => application!)) {
-    const lock = await locks.take(name, { action, ...options });
-    try {
-      const before = store.directories.get(name);
-      const grants = [...new Set([...before.grants, ...own.map(({ what }) => what)])]
-        .filter((grant) => !removed.includes(entryFor(name, grant))).sort();
-      if (grants.length > MAX_GRANTS) {
-        const remedy = 'withdraw unused ones with "hypercore node disallow"';
-        throw cannot(action, "exhausted", `"${name}" would have more than ${MAX_GRANTS} grants; ${remedy}`);
-      }
-      await store.directories.put(name, { ...before, grants });
-    } finally {
-      await lock.release(nodeId);
+    await using _lock = releasing(await locks.take(name, { action, ...options }), nodeId);
+    const before = store.directories.get(name);
+    const grants = [...new Set([...before.grants, ...own.map(({ what }) => what)])]
+      .filter((grant) => !removed.includes(entryFor(name, grant))).sort();
+    if (grants.length > MAX_GRANTS) {
+      const remedy = 'withdraw unused ones with "hypercore node disallow"';
+      throw cannot(action, "exhausted", `"${name}" would have more than ${MAX_GRANTS} grants; ${remedy}`);
     }
+    await store.directories.put(name, { ...before, grants });
   }
   return [...store.directories.all()]
     .flatMap(([name, { grants }]) => grants.map((grant) => entryFor(name, grant))).sort();

@@ -5,6 +5,7 @@ import {
   GetFoldersResponseSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { FEATURE_LEVEL } from "../../cluster/core/tags.ts";
+import { releasing } from "../../cluster/state/locks.ts";
 import { withHome } from "../../spec/home/project_home.ts";
 import { AppDirectories } from "../managed_directories/app_directories.ts";
 import { withPresentImages } from "../home_node/updated_images.ts";
@@ -29,26 +30,23 @@ export class HostDirectories {
     // Take the application's lock even though this only reads. Doing so fetches the records that the previous
     // change has written on another node.
     const lock = await this.#options.locks.take(name, { action: `deploy "${name}"`, ...options });
-    try {
-      const uses = this.#options.folders.uses().filter(({ owner }) => owner === name);
-      const directories = new AppDirectories(this.#options).of(name);
-      const { store, nodeId, nodeName } = this.#options;
-      const isDeployed = store.record(name)?.isRemoving === false;
-      const present = isDeployed
-        ? servicesOf(currentOf(name, { ...this.#options, action: `deploy "${name}"` })!)
-        : [];
-      return create(GetFoldersResponseSchema, {
-        node: nodeName,
-        nodeId,
-        isDeployed,
-        featureLevel: FEATURE_LEVEL,
-        folders: { ...directories, updatedImages: withPresentImages(directories.updatedImages, present) },
-        hasHome: this.#options.volumeRecords.homes.assigned(name) !== undefined,
-        homes: uses.map(({ nodeName, paths }) => ({ node: nodeName, paths })),
-      });
-    } finally {
-      await lock.release();
-    }
+    await using _lock = releasing(lock);
+    const uses = this.#options.folders.uses().filter(({ owner }) => owner === name);
+    const directories = new AppDirectories(this.#options).of(name);
+    const { store, nodeId, nodeName } = this.#options;
+    const isDeployed = store.record(name)?.isRemoving === false;
+    const present = isDeployed
+      ? servicesOf(currentOf(name, { ...this.#options, action: `deploy "${name}"` })!)
+      : [];
+    return create(GetFoldersResponseSchema, {
+      node: nodeName,
+      nodeId,
+      isDeployed,
+      featureLevel: FEATURE_LEVEL,
+      folders: { ...directories, updatedImages: withPresentImages(directories.updatedImages, present) },
+      hasHome: this.#options.volumeRecords.homes.assigned(name) !== undefined,
+      homes: uses.map(({ nodeName, paths }) => ({ node: nodeName, paths })),
+    });
   }
 
   /**
@@ -89,11 +87,7 @@ export class HostDirectories {
   ): Promise<void> {
     const { store, locks, nodeId } = this.#options;
     requireRoot(options.client, options.action);
-    const lock = await locks.take(name, options);
-    try {
-      await store.directories.put(name, await next(store.directories.get(name)));
-    } finally {
-      await lock.release(nodeId);
-    }
+    await using _lock = releasing(await locks.take(name, options), nodeId);
+    await store.directories.put(name, await next(store.directories.get(name)));
   }
 }

@@ -1,6 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import { KeptBackupSchema, PlanSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
+import { releasing } from "../../cluster/state/locks.ts";
 import { AppDirectories } from "../managed_directories/app_directories.ts";
 import type { Removal } from "../volumes/app_volumes.ts";
 import { notFound } from "../validation/check_application.ts";
@@ -42,35 +43,31 @@ export class Remover {
         "most nodes are unreachable, and they may have let clients reach it",
       );
     }
-    const lock = await locks.take(name, { action, ...options });
-    try {
-      const removal = this.plan(name, { removesVolumes });
-      const record = store.record(name)!;
-      // Save the image versions that the application runs, for its next deployment. Skip this during a
-      // rollout, when a newer image may already have upgraded a database's files so that the old image cannot
-      // use them.
-      const rollout = store.rollout(name)?.value;
-      if (rollout?.revision === record.revision && rollout.phase !== "rolling") {
-        const serving = store.revisions.get(name, rollout.serving)?.services ?? [];
-        await this.#options.imageChoice.keep(name, serving.map(({ service }) => service!));
-      }
-      await this.#options.imageChoice.keepServiceImages(name, store.releases(name));
-      await this.#options.dataImages.noteRemoval(name);
-      await store.putHostnames(name, inheritedNamesOf(name, this.#options));
-      await store.directories.put(name, this.#directoriesAfterRemoval(name, action));
-      if (onlyIfWithheld && !store.isWithheld(name)) {
-        throw cannot(action, "already-exists", "it may already have served clients");
-      }
-      await store.putRecord(name, {
-        ...record,
-        isRemoving: true,
-        removesVolumes,
-        byMinority: !core.hasMajority,
-      }, { client: options.client, action, definesServices: false });
-      return removal;
-    } finally {
-      await lock.release(nodeId);
+    await using _lock = releasing(await locks.take(name, { action, ...options }), nodeId);
+    const removal = this.plan(name, { removesVolumes });
+    const record = store.record(name)!;
+    // Save the image versions that the application runs, for its next deployment. Skip this during a
+    // rollout, when a newer image may already have upgraded a database's files so that the old image cannot
+    // use them.
+    const rollout = store.rollout(name)?.value;
+    if (rollout?.revision === record.revision && rollout.phase !== "rolling") {
+      const serving = store.revisions.get(name, rollout.serving)?.services ?? [];
+      await this.#options.imageChoice.keep(name, serving.map(({ service }) => service!));
     }
+    await this.#options.imageChoice.keepServiceImages(name, store.releases(name));
+    await this.#options.dataImages.noteRemoval(name);
+    await store.putHostnames(name, inheritedNamesOf(name, this.#options));
+    await store.directories.put(name, this.#directoriesAfterRemoval(name, action));
+    if (onlyIfWithheld && !store.isWithheld(name)) {
+      throw cannot(action, "already-exists", "it may already have served clients");
+    }
+    await store.putRecord(name, {
+      ...record,
+      isRemoving: true,
+      removesVolumes,
+      byMinority: !core.hasMajority,
+    }, { client: options.client, action, definesServices: false });
+    return removal;
   }
 
   /** Checks a removal and returns its plan, without changing anything. Throws like {@linkcode remove}. */

@@ -13,6 +13,7 @@ import {
 import { MountSourcesSchema } from "../../../proto/gen/hypercore/v1/origin_pb.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
+import { releasing } from "../../cluster/state/locks.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { Placer } from "../../scheduling/placement/placer.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
@@ -174,29 +175,25 @@ export class ServiceJobs {
     const projects = new ProjectGuard(this.#options);
     const { store, locks, dataGuard, nodeId } = this.#options;
     const { action, scope, signal } = options;
-    const lock = await locks.take(application, options);
-    try {
-      const folders = new AppDirectories(this.#options).of(application);
-      // Check here that the client may define this application's services. A job defines a service too, but
-      // does not go through `putRecord`, which normally checks that.
-      checkAuthor(application, { store, client: options.client, action, definesServices: true });
-      projects.requireHome(asked, { ...options, folders, kept: [], isJob: true });
-      const services = given.map((each) => withDirectoryVolumes(each, folders.volumes));
-      await requireExternalVolumes(services, { ...this.#options, action });
-      const guarded = await dataGuard.check(
-        { application, services, sources, folders, action, scope },
-        signal,
-      );
-      const next = projects.afterJob(asked, { ...options, ...guarded });
-      // Store only the mounts that belong to the application's services. Leave out those that the job's
-      // command-line flags add for this one run.
-      const known = [...folders.mounts.map(nameOf), ...sources.localMounts.map(mountName)];
-      const mounts = guarded.folders.mounts.filter((each) => known.includes(nameOf(each)));
-      if (sources.choices.length === 0) await store.directories.put(application, { ...next, mounts });
-      return guarded;
-    } finally {
-      await lock.release(nodeId);
-    }
+    await using _lock = releasing(await locks.take(application, options), nodeId);
+    const folders = new AppDirectories(this.#options).of(application);
+    // Check here that the client may define this application's services. A job defines a service too, but
+    // does not go through `putRecord`, which normally checks that.
+    checkAuthor(application, { store, client: options.client, action, definesServices: true });
+    projects.requireHome(asked, { ...options, folders, kept: [], isJob: true });
+    const services = given.map((each) => withDirectoryVolumes(each, folders.volumes));
+    await requireExternalVolumes(services, { ...this.#options, action });
+    const guarded = await dataGuard.check(
+      { application, services, sources, folders, action, scope },
+      signal,
+    );
+    const next = projects.afterJob(asked, { ...options, ...guarded });
+    // Store only the mounts that belong to the application's services. Leave out those that the job's
+    // command-line flags add for this one run.
+    const known = [...folders.mounts.map(nameOf), ...sources.localMounts.map(mountName)];
+    const mounts = guarded.folders.mounts.filter((each) => known.includes(nameOf(each)));
+    if (sources.choices.length === 0) await store.directories.put(application, { ...next, mounts });
+    return guarded;
   }
 
   /** Removes all jobs of an application, including running ones. */

@@ -9,7 +9,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
-import { EXPIRY_WAIT_MS, type Locks, takeWithin } from "../../cluster/state/locks.ts";
+import { EXPIRY_WAIT_MS, type Locks, releasing, takeWithin } from "../../cluster/state/locks.ts";
 import type { OnBehalf, Principal } from "../../rpc/principal.ts";
 import { MAX_DIRECTORIES } from "../../spec/directory_volumes.ts";
 import type { WorkloadCalls } from "../replica_calls.ts";
@@ -143,13 +143,9 @@ export class OriginCopies {
     next: (before: Directories) => Promise<Directories | undefined>,
   ): Promise<void> {
     const { store, appLocks, nodeId } = this.#options;
-    const lock = await appLocks.take(application, call);
-    try {
-      const directories = await next(new AppDirectories(this.#options).of(application));
-      if (directories !== undefined) await store.directories.put(application, directories);
-    } finally {
-      await lock.release(nodeId);
-    }
+    await using _lock = releasing(await appLocks.take(application, call), nodeId);
+    const directories = await next(new AppDirectories(this.#options).of(application));
+    if (directories !== undefined) await store.directories.put(application, directories);
   }
 
   /**

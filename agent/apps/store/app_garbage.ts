@@ -6,7 +6,7 @@ import { overflowOf } from "../../cluster/records/core/quotas.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
-import type { Locks } from "../../cluster/state/locks.ts";
+import { type Locks, releasing } from "../../cluster/state/locks.ts";
 import type { Principal } from "../../rpc/principal.ts";
 import type { AppStore } from "./app_store.ts";
 import type { Growth } from "./revisions.ts";
@@ -269,13 +269,10 @@ export class AppGarbage {
   async #whileUnchanged(name: string, work: () => Promise<void>): Promise<void> {
     const lock = await this.#options.locks.take(`app/${name}`, "the removal of old revisions");
     if (lock.kind === "held") return;
-    try {
-      // Skip the cleanup if another node has just changed the application. Its file contents may arrive here
-      // before the revision that refers to them, and would look like garbage.
-      if (lock.changedOn === undefined) await work();
-    } finally {
-      await lock.release();
-    }
+    await using _lock = releasing(lock);
+    // Skip the cleanup if another node has just changed the application. Its file contents may arrive here
+    // before the revision that refers to them, and would look like garbage.
+    if (lock.changedOn === undefined) await work();
   }
 
   /**

@@ -5,6 +5,7 @@ import type {
   Service,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { releasing } from "../../cluster/state/locks.ts";
 import { type SourceEdit, withSource, withSources } from "../../spec/home/source_changes.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { ChangeOptions } from "../changes/types.ts";
@@ -52,13 +53,9 @@ export async function changeSources(
   const { application: name } = request;
   const action = `restart "${name.slice(0, 64)}"`;
   requireRoot(options.client, action);
-  const lock = await locks.take(name, { ...options, action });
-  try {
-    const desired = changeableRevision(request, { ...options, action });
-    await applySourceChanges(request, { ...options, action, desired });
-  } finally {
-    await lock.release(nodeId);
-  }
+  await using _lock = releasing(await locks.take(name, { ...options, action }), nodeId);
+  const desired = changeableRevision(request, { ...options, action });
+  await applySourceChanges(request, { ...options, action, desired });
 }
 
 /**

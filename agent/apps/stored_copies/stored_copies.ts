@@ -17,6 +17,7 @@ import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
 import type { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
+import { releasing } from "../../cluster/state/locks.ts";
 import { copiedMounts } from "../../spec/home/home_paths.ts";
 import type { SourceEdit } from "../../spec/home/source_changes.ts";
 import type { Workload } from "../../workloads/workload.ts";
@@ -149,20 +150,17 @@ export class StoredCopies implements AsyncDisposable {
     // Delete the copies that the previous update has replaced. Until now, other nodes may have needed them.
     await garbage.collect(application);
     const lock = await locks.take(application, { action, signal, by: "the storing of edited files" });
-    try {
-      // Look again, because taking the lock has fetched the application's latest records.
-      const settling = { read: smallContent, pause: () => sleep(SETTLE_MS, signal) };
-      const edited = await this.#editedPaths(application, (path) => readSettled(path, settling));
-      await this.#store(application, { edited, action }).catch((error) => {
-        if (!(error instanceof RuntimeError) || error.code !== "exhausted") throw error;
-        return this.#store(application, {
-          edited: edited.map((each) => ({ ...each, content: undefined })),
-          action,
-        });
+    await using _lock = releasing(lock, nodeId);
+    // Look again, because taking the lock has fetched the application's latest records.
+    const settling = { read: smallContent, pause: () => sleep(SETTLE_MS, signal) };
+    const edited = await this.#editedPaths(application, (path) => readSettled(path, settling));
+    await this.#store(application, { edited, action }).catch((error) => {
+      if (!(error instanceof RuntimeError) || error.code !== "exhausted") throw error;
+      return this.#store(application, {
+        edited: edited.map((each) => ({ ...each, content: undefined })),
+        action,
       });
-    } finally {
-      await lock.release(nodeId);
-    }
+    });
   }
 
   /**

@@ -152,6 +152,11 @@ export class Locks {
   }
 }
 
+/** Returns a disposable that releases the lock. `nodeId` is as in {@linkcode Lock.release}. */
+export function releasing(lock: Pick<Lock, "release">, nodeId?: string): AsyncDisposable {
+  return { [Symbol.asyncDispose]: () => lock.release(nodeId) };
+}
+
 /** Repeats `take` for up to `timeoutMs`, for locks that are held briefly. Returns the lock, or else the last refusal. */
 export async function takeWithin(
   take: () => Promise<Lock | LockConflict>,

@@ -1,6 +1,6 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import type { AcmeConfig } from "../../config.ts";
-import type { Locks } from "../../cluster/state/locks.ts";
+import { type Locks, releasing } from "../../cluster/state/locks.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import { AccountKey } from "./acme/account_key.ts";
 import { type Account, type AcmeClient, AcmeError } from "./acme/acme_client.ts";
@@ -107,11 +107,8 @@ export class Accounts {
       });
       return this.#known()!;
     }
-    try {
-      return this.#known() ?? await this.#create(await newKey());
-    } finally {
-      await lock.release();
-    }
+    await using _lock = releasing(lock);
+    return this.#known() ?? await this.#create(await newKey());
   }
 
   #known(): Account | undefined {

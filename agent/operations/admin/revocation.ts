@@ -11,7 +11,7 @@ import type { EnrolledNodes, Joiner } from "../../cluster/members/enrolled_nodes
 import { type KeyRotationOptions, rotateKeys } from "../../cluster/members/key_rotation.ts";
 import { memberRecords } from "../../cluster/members/member_records.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
-import type { Locks } from "../../cluster/state/locks.ts";
+import { type Locks, releasing } from "../../cluster/state/locks.ts";
 import { isMemberKey, REQUEST_PREFIX, type SignedRecord } from "../../cluster/records/core/record.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
 import { takeOver } from "../../cluster/records/take_over.ts";
@@ -175,11 +175,8 @@ export class Revocation {
     const { locks, nodeName } = this.#options;
     const lock = await locks.take(LOCK, nodeName);
     if (lock.kind === "held") throw refuse(`node "${lock.holder}" is changing the cluster's keys; try again`);
-    try {
-      return await work();
-    } finally {
-      await lock.release();
-    }
+    await using _lock = releasing(lock);
+    return await work();
   }
 
   #exposed(): Revoked["exposed"] {

@@ -11,6 +11,7 @@ import {
 } from "../../../runtime/access/allowlist.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { isWithin } from "../../../runtime/lib/paths.ts";
+import { releasing } from "../../cluster/state/locks.ts";
 import { isUnimplemented } from "../../rpc/errors.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -79,32 +80,28 @@ export class ApplicationGrants {
     const { store, core, locks, nodeId } = this.#options;
     const action = `withdraw the unused grants of "${application.slice(0, 64)}"`;
     checkAppName(application, action);
-    const lock = await locks.take(application, { action, ...call });
-    try {
-      const { revision } = required(currentOf(application, { store, core, action }), application);
-      const jobs = core.list().flatMap(({ workload, workload: { sourceRequest: request } }) =>
-        request?.job?.application === application && !hasEnded(workload) ? request : []
-      );
-      // The desired revision counts even if its rollout has failed, because some of its replicas may run.
-      const requests = [...templatesOf([...store.releases(application), ...revision.services]), ...jobs];
-      const directories = store.directories.get(application);
-      const ofNodes = (
-        each: VmSpawnRequest,
-      ) => [...nodeGrants(each), ...neededPaths(each, directories).map(pathEntry)];
-      const needed = [...new Set(requests.flatMap((each) => [...ofNodes(each), ...clusterGrants(each)]))];
-      const { grants, problems } = await this.#withdraw(application, {
-        ...call,
-        needed,
-        otherServices,
-        isPurge: false,
-      });
-      // Name an unreachable node only if an earlier revision needed more, and not after every deployment.
-      const earlier = store.revisions.list(application).flatMap(({ value }) => templatesOf(value.services));
-      const neededMore = earlier.flatMap(ofNodes).some((grant) => !needed.includes(grant));
-      return { grants, problems: neededMore ? problems : [] };
-    } finally {
-      await lock.release(nodeId);
-    }
+    await using _lock = releasing(await locks.take(application, { action, ...call }), nodeId);
+    const { revision } = required(currentOf(application, { store, core, action }), application);
+    const jobs = core.list().flatMap(({ workload, workload: { sourceRequest: request } }) =>
+      request?.job?.application === application && !hasEnded(workload) ? request : []
+    );
+    // The desired revision counts even if its rollout has failed, because some of its replicas may run.
+    const requests = [...templatesOf([...store.releases(application), ...revision.services]), ...jobs];
+    const directories = store.directories.get(application);
+    const ofNodes = (
+      each: VmSpawnRequest,
+    ) => [...nodeGrants(each), ...neededPaths(each, directories).map(pathEntry)];
+    const needed = [...new Set(requests.flatMap((each) => [...ofNodes(each), ...clusterGrants(each)]))];
+    const { grants, problems } = await this.#withdraw(application, {
+      ...call,
+      needed,
+      otherServices,
+      isPurge: false,
+    });
+    // Name an unreachable node only if an earlier revision needed more, and not after every deployment.
+    const earlier = store.revisions.list(application).flatMap(({ value }) => templatesOf(value.services));
+    const neededMore = earlier.flatMap(ofNodes).some((grant) => !needed.includes(grant));
+    return { grants, problems: neededMore ? problems : [] };
   }
 
   /** Implements `GrantService.ListUsers` and, with `stops`, `GrantService.StopUsers`. */

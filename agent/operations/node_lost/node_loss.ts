@@ -25,7 +25,7 @@ import { promote, promoteOutdated } from "../../storage/mirrors/core/steps.ts";
 import type { Offsite } from "../offsite/offsite.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
-import type { Locks } from "../../cluster/state/locks.ts";
+import { type Locks, releasing } from "../../cluster/state/locks.ts";
 import type { AppInventory } from "../../apps/inventory/mod.ts";
 import type { Placer } from "../../scheduling/placement/placer.ts";
 import { withoutVolumes } from "../../scheduling/placement/volume_nodes.ts";
@@ -200,48 +200,45 @@ export class NodeLoss {
         `node "${lock.holder}" is declaring nodes lost; try again`,
       );
     }
-    try {
-      const plan = await this.plan(names, signal);
-      const lost = someOf(plan.nodes.map(({ name }) => name));
-      const volumes = plan.groups.flatMap(({ volumes }) => volumes);
-      const unexpected = volumes.find((volume) => isGone(volume) && !goneIds.includes(volume.register.id));
-      if (unexpected !== undefined) {
-        throw refusal(
-          "precondition",
-          lost,
-          `volume "${unexpected.register.name}" would lose all its data too, which the plan did not show; run the command again to see the new plan`,
-        );
-      }
-      const note = (value: string, subject?: string) =>
-        events.emit(nodeName, { case: "note", value }, { subject, isShared: true });
-      note(`${by} has declared ${lost} lost`);
-      const others = registers.records.registers().filter(({ id }) =>
-        !plan.lowered.some(({ register }) => register.id === id)
+    await using _lock = releasing(lock);
+    const plan = await this.plan(names, signal);
+    const lost = someOf(plan.nodes.map(({ name }) => name));
+    const volumes = plan.groups.flatMap(({ volumes }) => volumes);
+    const unexpected = volumes.find((volume) => isGone(volume) && !goneIds.includes(volume.register.id));
+    if (unexpected !== undefined) {
+      throw refusal(
+        "precondition",
+        lost,
+        `volume "${unexpected.register.name}" would lose all its data too, which the plan did not show; run the command again to see the new plan`,
       );
-      await this.#replaceVoters(plan, options);
-      await this.#exclude(plan, options);
-      for (const { register, count } of plan.lowered) {
-        await registers.change(registers.records.get(register.id)!, lowerMinimum(count));
-        const text = loweredWarning(register, count);
-        note(text);
-        report({ text });
-      }
-      const lostIds = plan.nodes.map(({ id }) => id);
-      const order = new StartOrder(plan.groups.flatMap(startingIn), this.#options);
-      const [restores, starts] = [new Semaphore(MAX_GROUPS), new Semaphore(MAX_GROUPS)];
-      // Recover the groups of workloads with the fewest volumes first, because they are the quickest.
-      await Promise.all(
-        plan.groups.toSorted((a, b) => a.volumes.length - b.volumes.length).map((group) =>
-          this.#continue(group, { report, signal, by: options.by, note, lostIds, order, restores, starts })
-            .finally(() => startingIn(group).forEach((workload) => order.finish(workload)))
-        ),
-      );
-      // The plan does not know whether the remaining nodes have the space for a volume's data.
-      await this.#options.minimums.fit(others.map(({ id }) => [id]), { goneIds: lostIds, signal });
-      for (const text of loweredSince(others, registers.records)) report({ text });
-    } finally {
-      await lock.release();
     }
+    const note = (value: string, subject?: string) =>
+      events.emit(nodeName, { case: "note", value }, { subject, isShared: true });
+    note(`${by} has declared ${lost} lost`);
+    const others = registers.records.registers().filter(({ id }) =>
+      !plan.lowered.some(({ register }) => register.id === id)
+    );
+    await this.#replaceVoters(plan, options);
+    await this.#exclude(plan, options);
+    for (const { register, count } of plan.lowered) {
+      await registers.change(registers.records.get(register.id)!, lowerMinimum(count));
+      const text = loweredWarning(register, count);
+      note(text);
+      report({ text });
+    }
+    const lostIds = plan.nodes.map(({ id }) => id);
+    const order = new StartOrder(plan.groups.flatMap(startingIn), this.#options);
+    const [restores, starts] = [new Semaphore(MAX_GROUPS), new Semaphore(MAX_GROUPS)];
+    // Recover the groups of workloads with the fewest volumes first, because they are the quickest.
+    await Promise.all(
+      plan.groups.toSorted((a, b) => a.volumes.length - b.volumes.length).map((group) =>
+        this.#continue(group, { report, signal, by: options.by, note, lostIds, order, restores, starts })
+          .finally(() => startingIn(group).forEach((workload) => order.finish(workload)))
+      ),
+    );
+    // The plan does not know whether the remaining nodes have the space for a volume's data.
+    await this.#options.minimums.fit(others.map(({ id }) => [id]), { goneIds: lostIds, signal });
+    for (const text of loweredSince(others, registers.records)) report({ text });
   }
 
   /**

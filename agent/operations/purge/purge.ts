@@ -13,6 +13,7 @@ import { isNamedAfter } from "../../../runtime/volumes/names.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { SecretRecords } from "../../cluster/secrets/secret_records.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { releasing } from "../../cluster/state/locks.ts";
 import { isRoot, type OnBehalf, type Principal } from "../../rpc/principal.ts";
 import { checkAppName } from "../../apps/validation/check_application.ts";
 import { isScheduleOf } from "../../apps/inventory/other_users.ts";
@@ -86,29 +87,25 @@ export class Purge {
     const { application, offsite } = this.#request;
     const action = `purge "${application.slice(0, 64)}"`;
     checkAppName(application, action);
-    const lock = await apps.locks.take(application, { action, by, signal });
-    try {
-      await fetchCurrentRecords(action, this.#options);
-      const inventory = apps.inventory.of(application);
-      if (inventory.isDeployed) {
-        throw cannot(
-          action,
-          "precondition",
-          "it has been deployed again; repeat the command to delete it anyway",
-        );
-      }
-      const { grants, problems } = await this.#options.grants.withdrawAll(application, { by, signal });
-      if (this.#request.isNodeCleared) await this.#markDockerPurged(inventory);
-      await this.#deleteSchedules(inventory);
-      await this.#deleteVolumes(inventory);
-      await this.#deleteSecrets(inventory);
-      if (offsite) await this.#attempt(() => this.#deleteOffsite());
-      if (this.#problems.length === 0) await this.#forget();
-      if (!this.#options.skipsBuilds) problems.push(...await this.#deleteBuilds());
-      return { problems: [...problems, ...this.#problems], withdrawnGrants: grants };
-    } finally {
-      await lock.release(nodeId);
+    await using _lock = releasing(await apps.locks.take(application, { action, by, signal }), nodeId);
+    await fetchCurrentRecords(action, this.#options);
+    const inventory = apps.inventory.of(application);
+    if (inventory.isDeployed) {
+      throw cannot(
+        action,
+        "precondition",
+        "it has been deployed again; repeat the command to delete it anyway",
+      );
     }
+    const { grants, problems } = await this.#options.grants.withdrawAll(application, { by, signal });
+    if (this.#request.isNodeCleared) await this.#markDockerPurged(inventory);
+    await this.#deleteSchedules(inventory);
+    await this.#deleteVolumes(inventory);
+    await this.#deleteSecrets(inventory);
+    if (offsite) await this.#attempt(() => this.#deleteOffsite());
+    if (this.#problems.length === 0) await this.#forget();
+    if (!this.#options.skipsBuilds) problems.push(...await this.#deleteBuilds());
+    return { problems: [...problems, ...this.#problems], withdrawnGrants: grants };
   }
 
   /**

@@ -23,6 +23,7 @@ import type { VolumeFilter } from "../../../runtime/volumes/mod.ts";
 import { isVolumeName } from "../../../runtime/volumes/names.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { releasing } from "../../cluster/state/locks.ts";
 import { askNodes, type KnownNode } from "../../rpc/ask_nodes.ts";
 import { withFirst } from "../../rpc/first_message.ts";
 import { forwarded, principalOf, slotHolder } from "../../rpc/principal.ts";
@@ -462,12 +463,9 @@ function clusterArchives(
       if (live === undefined) throw refusal("export", request.name, `node "${node}" is unreachable`);
       const sent = { ...request, fromSnapshot: isUsed };
       const locked = isUsed ? undefined : await lock("export", request.name);
-      try {
-        if (live.isSelf) yield* local.export(sent, context);
-        else yield* network.client(VolumeService, live.id).export(sent, forwarded(context));
-      } finally {
-        await locked?.release();
-      }
+      await using _lock = locked && releasing(locked);
+      if (live.isSelf) yield* local.export(sent, context);
+      else yield* network.client(VolumeService, live.id).export(sent, forwarded(context));
     },
     async import(requests, context) {
       const { start, rest } = await takeStart(requests);
@@ -477,13 +475,9 @@ function clusterArchives(
         create(ImportVolumeRequestSchema, { request: { case: "start", value: start } }),
         rest,
       );
-      const locked = await lock("import", start.name);
-      try {
-        if (node === undefined || node.isSelf) return await local.import(sent, context);
-        return await network.client(VolumeService, node.id).import(sent, forwarded(context));
-      } finally {
-        await locked.release();
-      }
+      await using _lock = releasing(await lock("import", start.name));
+      if (node === undefined || node.isSelf) return await local.import(sent, context);
+      return await network.client(VolumeService, node.id).import(sent, forwarded(context));
     },
   };
 }
