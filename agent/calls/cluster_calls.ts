@@ -11,6 +11,7 @@ import {
 import type { ContainerEngine, CreateOptions } from "../../runtime/engine.ts";
 import { allDone } from "../../runtime/lib/async.ts";
 import { cannot, isUnreachable } from "../../runtime/lib/errors.ts";
+import { concatBytes } from "../../runtime/lib/streams.ts";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { GUEST_SYNC_MS } from "../../runtime/vm/mod.ts";
 import { workloadOfVolume } from "../../runtime/volumes/generated_names.ts";
@@ -258,19 +259,13 @@ export class LocalCalls {
       length += chunk.length;
       while (length - chunks[0].length >= MAX_LOG_RESPONSE_BYTES) length -= chunks.shift()!.length;
     }
-    return new TextDecoder().decode(newest(chunks, length));
+    return new TextDecoder().decode(newest(concatBytes(chunks)));
   }
 }
 
-/** Joins the chunks of a log. If they exceed {@linkcode MAX_LOG_RESPONSE_BYTES}, omits the oldest lines. */
-function newest(chunks: readonly Uint8Array[], length: number): Uint8Array {
-  const all = new Uint8Array(length);
-  let at = 0;
-  for (const chunk of chunks) {
-    all.set(chunk, at);
-    at += chunk.length;
-  }
-  if (length <= MAX_LOG_RESPONSE_BYTES) return all;
-  const cut = all.subarray(length - MAX_LOG_RESPONSE_BYTES);
+/** Omits the oldest lines of a log that exceeds {@linkcode MAX_LOG_RESPONSE_BYTES}. */
+function newest(all: Uint8Array): Uint8Array {
+  if (all.length <= MAX_LOG_RESPONSE_BYTES) return all;
+  const cut = all.subarray(all.length - MAX_LOG_RESPONSE_BYTES);
   return cut.subarray(cut.indexOf(NEWLINE) + 1);
 }

@@ -1,21 +1,14 @@
-import { create } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import {
-  FileChunkSchema,
   FileService,
   type PutFileRequest,
-  StatFileResponseSchema,
   type WriteFilesRequest,
-  WriteFilesRequestSchema,
-  WriteFilesResponseSchema,
-  type WriteFilesStart,
 } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import { cannot } from "../../runtime/lib/errors.ts";
 import { Slots } from "../../runtime/lib/locks.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
 import type { PeerNetwork } from "../cluster/peer/mod.ts";
-import { withFirst } from "../rpc/first_message.ts";
+import { takeStart, withFirst } from "../rpc/first_message.ts";
 import { forwarded, slotHolder } from "../rpc/principal.ts";
 
 /** Maximum number of concurrent file transfers from and to the workloads of a node. Further ones get `resource_exhausted`. */
@@ -38,19 +31,19 @@ export function fileCopies(): Slots {
 export function localFiles({ engine: { files }, copies = fileCopies() }: LocalFilesOptions): Files {
   return {
     async stat({ id, path }) {
-      return create(StatFileResponseSchema, { type: await files.typeOf(id, path) });
+      return { type: await files.typeOf(id, path) };
     },
     async *read({ id, path }, context) {
       using _slot = copies.take(slotHolder(context));
       const { signal } = context;
-      for await (const data of files.read(id, path, { signal })) yield create(FileChunkSchema, { data });
+      for await (const data of files.read(id, path, { signal })) yield { data };
     },
     async write(requests, context) {
       using _slot = copies.take(slotHolder(context));
       const { signal } = context;
-      const { start: { id, path }, rest } = await begin(requests);
+      const { start: { id, path }, rest } = await takeStart(requests, { action: "copy files" });
       await files.write(id, path, { archive: dataOf(rest), signal });
-      return create(WriteFilesResponseSchema);
+      return {};
     },
   };
 }
@@ -78,31 +71,14 @@ export function clusterFiles({ local, view, network }: ClusterFilesOptions): Fil
       else yield* network.client(FileService, nodeId).read(wanted, forwarded(context));
     },
     async write(requests, context) {
-      const { start, rest } = await begin(requests);
+      const { first, start, rest } = await takeStart(requests, { action: "copy files" });
       const { id, nodeId } = view.locate(start.id);
-      const sent = withFirst(
-        create(WriteFilesRequestSchema, { request: { case: "start", value: { ...start, id } } }),
-        rest,
-      );
+      start.id = id;
+      const sent = withFirst(first, rest);
       if (nodeId === undefined) return await local.write(sent, context);
       return await network.client(FileService, nodeId).write(sent, forwarded(context));
     },
   };
-}
-
-/**
- * Reads the `start` message of an upload, and returns it with an iterator over the remaining messages. Throws `invalid` if the
- * first message is of another type.
- */
-async function begin(
-  requests: AsyncIterable<WriteFilesRequest>,
-): Promise<{ start: WriteFilesStart; rest: AsyncIterator<WriteFilesRequest> }> {
-  const rest = requests[Symbol.asyncIterator]();
-  const first = await rest.next();
-  if (first.done || first.value.request.case !== "start") {
-    throw cannot("copy files", "invalid", "the first message must be a start message");
-  }
-  return { start: first.value.request.value, rest };
 }
 
 /** Yields the data of an upload's remaining messages. */

@@ -56,18 +56,6 @@ export async function* bridge(
   }
 }
 
-/** Reads the first message of a session. Throws `InvalidArgument` if it is not a `start` message. */
-export async function takeStart<R extends { request: { case: string | undefined } }>(
-  requests: AsyncIterable<R>,
-): Promise<{ first: R["request"]; rest: AsyncIterable<R["request"]> }> {
-  const iterator = requests[Symbol.asyncIterator]();
-  const first = await iterator.next();
-  if (first.done || first.value.request.case !== "start") {
-    throw cannot("open the session", "invalid", "the first message must be a start message");
-  }
-  return { first: first.value.request, rest: rest(iterator) };
-}
-
 /** Validates the size of a terminal. */
 export function windowSize(window: { columns: number; rows: number }): WindowSize {
   for (const [field, value] of Object.entries({ columns: window.columns, rows: window.rows })) {
@@ -78,7 +66,8 @@ export function windowSize(window: { columns: number; rows: number }): WindowSiz
   return { columns: window.columns, rows: window.rows };
 }
 
-async function* rest<T>(iterator: AsyncIterator<{ request: T }>): AsyncGenerator<T> {
+/** Yields the `request` oneof of each remaining message. */
+export async function* requestsOf<T>(iterator: AsyncIterator<{ request: T }>): AsyncGenerator<T> {
   for (let next = await iterator.next(); !next.done; next = await iterator.next()) yield next.value.request;
 }
 

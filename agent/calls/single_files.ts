@@ -2,10 +2,10 @@ import { create } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import { PutFileRequestSchema, SingleFileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import type { FileAccess, FilePart, FileUpload } from "../../runtime/contract/file_access.ts";
-import { cannot } from "../../runtime/lib/errors.ts";
 import type { Slots } from "../../runtime/lib/locks.ts";
 import type { PeerNetwork } from "../cluster/peer/mod.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
+import { takeStart } from "../rpc/first_message.ts";
 import { clientOfCall, holderOf, type OnBehalf, onBehalfOf } from "../rpc/principal.ts";
 import { dataOf } from "./file_service.ts";
 
@@ -79,12 +79,7 @@ export class SingleFiles {
         }
       },
       put: async (requests, { signal, requestHeader }) => {
-        const rest = requests[Symbol.asyncIterator]();
-        const first = await rest.next();
-        if (first.done || first.value.request.case !== "start") {
-          throw cannot("write a file", "invalid", "the first message must be a start message");
-        }
-        const { id, path, size } = first.value.request.value;
+        const { start: { id, path, size }, rest } = await takeStart(requests, { action: "write a file" });
         const by = clientOfCall(requestHeader);
         await this.#putHere({ id, path, sizeBytes: Number(size), data: dataOf(rest), signal, by });
         return {};

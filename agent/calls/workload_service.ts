@@ -1,5 +1,5 @@
 import { create } from "@bufbuild/protobuf";
-import { type HandlerContext, type ServiceImpl } from "@connectrpc/connect";
+import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import {
   type AttachRequest,
   type ExecRequest,
@@ -23,7 +23,7 @@ import type { StateFetcher } from "../cluster/state/state_fetcher.ts";
 import type { PeerNetwork } from "../cluster/peer/mod.ts";
 import { redactSpec } from "../spec/redaction.ts";
 import type { Placer } from "../scheduling/placement/placer.ts";
-import { withFirst } from "../rpc/first_message.ts";
+import { takeStart, withFirst } from "../rpc/first_message.ts";
 import { clientName, forwarded, principalOf, scopeOf, slotHolder } from "../rpc/principal.ts";
 import { streamProgress } from "../rpc/progress.ts";
 import type { ReportState } from "./report_state.ts";
@@ -36,10 +36,12 @@ import type { LocalCalls } from "./cluster_calls.ts";
 import { collectOutput, commandTimeoutMs } from "./exec_sync.ts";
 import { clusterLogs, type LogSearch } from "./log_search.ts";
 import { forwardPort, MAX_FORWARDED } from "./port_forward.ts";
-import { bridge, takeStart, windowSize } from "./session.ts";
+import { bridge, requestsOf, windowSize } from "./session.ts";
 import { formatPosition, restsAfter } from "./log_position.ts";
 import { withListing } from "../spec/labels.ts";
 import type { ScopedEvents } from "../cluster/state/scoped_events.ts";
+
+const SESSION = { action: "open the session" };
 
 /** Maximum number of concurrent exec and attach sessions. Further ones get `resource_exhausted`. */
 export const MAX_SESSIONS = 128;
@@ -158,8 +160,7 @@ export class WorkloadApi {
     using _slot = this.#sessions.take(slotHolder(context));
     const { signal } = context;
     const { engine, manager } = this.#options;
-    const { first, rest } = await takeStart(requests);
-    const start = (first as ExecRequest["request"] & { case: "start" }).value;
+    const { start, rest } = await takeStart(requests, SESSION);
     const command = commandOf(start);
     const id = active("exec in", manager.get(start.id));
     using awake = new DisposableStack();
@@ -183,7 +184,7 @@ export class WorkloadApi {
       signal,
     };
     const session = await afterPause(() => engine.exec(id, options), signal);
-    const output = bridge(session, rest, signal);
+    const output = bridge(session, requestsOf(rest), signal);
     try {
       yield { response: { case: "started" as const, value: session.pid } };
       let next = await output.next();
@@ -215,8 +216,7 @@ export class WorkloadApi {
     using _slot = this.#sessions.take(slotHolder(context));
     const { signal } = context;
     const { engine, manager } = this.#options;
-    const { first, rest } = await takeStart(requests);
-    const start = (first as AttachRequest["request"] & { case: "start" }).value;
+    const { start, rest } = await takeStart(requests, SESSION);
     const workload = manager.get(start.id);
     // The output of an attached job is kept for its client, so the client can attach even after the job has ended.
     const id = workload.spec.job?.isAttached ? workload.id : active("attach to", workload);
@@ -227,7 +227,7 @@ export class WorkloadApi {
       tail: start.tail,
       signal,
     });
-    const output = bridge(session, rest, signal);
+    const output = bridge(session, requestsOf(rest), signal);
     try {
       yield { response: { case: "tty" as const, value: session.tty } };
       let next = await output.next();
@@ -247,11 +247,10 @@ export class WorkloadApi {
   async *#forwardPort(requests: AsyncIterable<ForwardPortRequest>, context: HandlerContext) {
     using _slot = this.#forwarded.take(slotHolder(context));
     const { manager } = this.#options;
-    const { first, rest } = await takeStart(requests);
-    const { id, port } = (first as ForwardPortRequest["request"] & { case: "start" }).value;
+    const { start: { id, port }, rest } = await takeStart(requests, SESSION);
     const workload = manager.get(id);
     using _awake = await manager.keepAwake(active("connect to", workload));
-    yield* forwardPort(workload, { port, requests: rest, signal: context.signal });
+    yield* forwardPort(workload, { port, requests: requestsOf(rest), signal: context.signal });
   }
 
   async *#watchEvents({ id }: WatchEventsRequest, context: HandlerContext) {
@@ -371,32 +370,29 @@ export function clusterWorkloads(
       return response;
     },
     streamLogs: (request, context) => clusterLogs(request, context, { logs, core, network, local }),
-    async *exec(requests, context) {
-      yield* session(requests, context, {
+    exec: (requests, context) =>
+      session(requests, context, {
         view,
         local: local.exec,
         remote: (nodeId, sent) => remote(nodeId).exec(sent, forwarded(context)),
-      });
-    },
+      }),
     execSync(request, context) {
       const { id, nodeId } = view.locate(request.id);
       if (nodeId === undefined) return local.execSync({ ...request, id }, context);
       return remote(nodeId).execSync({ ...request, id }, forwarded(context));
     },
-    async *attach(requests, context) {
-      yield* session(requests, context, {
+    attach: (requests, context) =>
+      session(requests, context, {
         view,
         local: local.attach,
         remote: (nodeId, sent) => remote(nodeId).attach(sent, forwarded(context)),
-      });
-    },
-    async *forwardPort(requests, context) {
-      yield* session(requests, context, {
+      }),
+    forwardPort: (requests, context) =>
+      session(requests, context, {
         view,
         local: local.forwardPort,
         remote: (nodeId, sent) => remote(nodeId).forwardPort(sent, forwarded(context)),
-      });
-    },
+      }),
     async *watchEvents(request, context) {
       const scope = scopeOf(context);
       if (request.id === "" && scope !== undefined) {
@@ -422,13 +418,9 @@ async function* session<R extends ExecRequest | AttachRequest | ForwardPortReque
     remote: (nodeId: string, requests: AsyncIterable<R>) => AsyncIterable<A>;
   },
 ): AsyncGenerator<A> {
-  const iterator = requests[Symbol.asyncIterator]();
-  const first = await iterator.next();
-  if (first.done || first.value.request.case !== "start") {
-    throw cannot("open the session", "invalid", "the first message must be a start message");
-  }
-  const { id, nodeId } = to.view.locate(first.value.request.value.id);
-  first.value.request.value.id = id;
-  const sent = withFirst(first.value, iterator);
+  const { first, start, rest } = await takeStart(requests, SESSION);
+  const { id, nodeId } = to.view.locate(start.id);
+  start.id = id;
+  const sent = withFirst(first, rest);
   yield* nodeId === undefined ? to.local(sent, context) : to.remote(nodeId, sent);
 }

@@ -1,3 +1,5 @@
+import { cannot } from "../../runtime/lib/errors.ts";
+
 /** Wraps a stream to inspect its first message: calls `see` before that message is delivered. */
 export function seeFirst<T>(messages: AsyncIterable<T>, see: (message: T) => void): AsyncIterable<T> {
   let isFirst = true;
@@ -40,4 +42,26 @@ export function fieldsOf(message: unknown): Record<string, unknown> {
 export async function* withFirst<T>(first: T, rest: AsyncIterator<T>): AsyncGenerator<T> {
   yield first;
   for (let next = await rest.next(); !next.done; next = await rest.next()) yield next.value;
+}
+
+/** Message of a client's stream that begins with the `start` case of its `request` oneof. */
+interface StreamRequest {
+  request: { case: string | undefined; value?: unknown };
+}
+
+/** The value of the `start` case of a stream's messages. */
+type Start<R extends StreamRequest> = Extract<R["request"], { case: "start" }>["value"];
+
+/**
+ * Reads the first message of a stream. Returns it, the value of its `start` case, and the remaining messages.
+ * Throws `invalid` about `action` if the stream begins with another message.
+ */
+export async function takeStart<R extends StreamRequest>(
+  requests: AsyncIterable<R>,
+  { action, reason = "the first message must be a start message" }: { action: string; reason?: string },
+): Promise<{ first: R; start: Start<R>; rest: AsyncIterator<R> }> {
+  const rest = requests[Symbol.asyncIterator]();
+  const first = await rest.next();
+  if (first.done || first.value.request.case !== "start") throw cannot(action, "invalid", reason);
+  return { first: first.value, start: first.value.request.value as Start<R>, rest };
 }

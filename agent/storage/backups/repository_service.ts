@@ -1,7 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import {
-  ListFilesResponseSchema,
   type RepositoryFile,
   RepositoryFileSchema,
   RepositoryService,
@@ -56,10 +55,10 @@ export function repositoryService(
         signal.throwIfAborted();
         files.push(fileMessage(file));
         if (files.length < LISTED_AT_ONCE) continue;
-        yield create(ListFilesResponseSchema, { files });
+        yield { files };
         files = [];
       }
-      yield create(ListFilesResponseSchema, { files });
+      yield { files };
     },
     async *readFile({ repository, file, offset, length }, { signal }) {
       const range = { offset: Number(offset), ...(length !== 0n && { length: Number(length) }) };

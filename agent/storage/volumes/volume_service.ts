@@ -3,8 +3,6 @@ import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import { RECLAIM_MS } from "../../../runtime/kernel/disk_level.ts";
 import {
   type ImportVolumeRequest,
-  ImportVolumeRequestSchema,
-  type ImportVolumeStart,
   ListVolumesResponseSchema,
   type Volume,
   type VolumeBackup,
@@ -25,7 +23,7 @@ import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { releasing } from "../../cluster/state/locks.ts";
 import { askNodes, type KnownNode } from "../../rpc/ask_nodes.ts";
-import { withFirst } from "../../rpc/first_message.ts";
+import { takeStart, withFirst } from "../../rpc/first_message.ts";
 import { forwarded, principalOf, slotHolder } from "../../rpc/principal.ts";
 import { MOUNT_AND_EMPTY } from "./managed_directory_volumes.ts";
 import { checkNewVolumeName, checkVolumeRole } from "./managed_directory_access.ts";
@@ -418,7 +416,7 @@ function localArchives({ nodeName, manager, volumes }: LocalVolumesOptions): Arc
     async import(requests, context) {
       using _slot = slots.take(slotHolder(context));
       const { signal } = context;
-      const { start: { name }, rest } = await takeStart(requests);
+      const { start: { name }, rest } = await takeStart(requests, UNNAMED);
       const fill = async (dir: string) => {
         const path = `${dir}/data`;
         await Deno.mkdir(path, { mode: 0o755 });
@@ -468,13 +466,10 @@ function clusterArchives(
       else yield* network.client(VolumeService, live.id).export(sent, forwarded(context));
     },
     async import(requests, context) {
-      const { start, rest } = await takeStart(requests);
+      const { first, start, rest } = await takeStart(requests, UNNAMED);
       checkNewVolumeName(start.name, principalOf(context));
       const node = start.node === "" ? undefined : view.node(start.node);
-      const sent = withFirst(
-        create(ImportVolumeRequestSchema, { request: { case: "start", value: start } }),
-        rest,
-      );
+      const sent = withFirst(first, rest);
       await using _lock = releasing(await lock("import", start.name));
       if (node === undefined || node.isSelf) return await local.import(sent, context);
       return await network.client(VolumeService, node.id).import(sent, forwarded(context));
@@ -482,19 +477,10 @@ function clusterArchives(
   };
 }
 
-type Messages = AsyncIterator<ImportVolumeRequest>;
+/** The parts of the error for an import that does not begin with the volume's name. */
+const UNNAMED = { action: "import a volume", reason: "no name was given" };
 
-async function takeStart(
-  requests: AsyncIterable<ImportVolumeRequest>,
-): Promise<{ start: ImportVolumeStart; rest: Messages }> {
-  const rest = requests[Symbol.asyncIterator]();
-  const first = await rest.next();
-  const start = first.done ? undefined : first.value.request;
-  if (start?.case === "start") return { start: start.value, rest };
-  throw cannot("import a volume", "invalid", "no name was given");
-}
-
-async function* dataOf(messages: Messages): AsyncGenerator<Uint8Array> {
+async function* dataOf(messages: AsyncIterator<ImportVolumeRequest>): AsyncGenerator<Uint8Array> {
   for (let next = await messages.next(); !next.done; next = await messages.next()) {
     if (next.value.request.case === "data") yield next.value.request.value;
     if (next.value.request.case === "end") return;
