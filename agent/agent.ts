@@ -7,7 +7,7 @@ import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
 import { dockerConfigCredentials, dockerConfigFile, type ImageStore } from "../runtime/image/mod.ts";
 import { AbortScope } from "../runtime/lib/async.ts";
 import { exists } from "../runtime/lib/files.ts";
-import type { Log } from "../runtime/lib/log.ts";
+import { type Log, onFailure } from "../runtime/lib/log.ts";
 import { SHUTDOWN_FLUSH_MS } from "../runtime/mirror/contract.ts";
 import { NodeMemory } from "../runtime/memory/mod.ts";
 import { QemuBlockStore } from "../runtime/mirror/mod.ts";
@@ -15,7 +15,6 @@ import { imageStore, type OpenImagesOptions, openRuntime } from "../runtime/mod.
 import { parseSubnet } from "../runtime/network/subnet.ts";
 import { KernelTunnel } from "../runtime/network/tunnel/mod.ts";
 import { openFilesLimit } from "../runtime/oci/spec.ts";
-import { reasonOf } from "../runtime/lib/errors.ts";
 import { STARTED_DATA_FORMAT } from "../runtime/lib/formats.ts";
 import { enableListenerMigration, raiseKernelLimits } from "../runtime/machine/kernel_limits.ts";
 import { findFloatingLeftovers, hasContainers, removeSubnet } from "../runtime/machine/host_leftovers.ts";
@@ -137,8 +136,8 @@ async function runOnce(config: AgentConfig, options: AgentOptions): Promise<"sto
   await Promise.race([checked.promise, end.promise]);
   await options.onReady?.();
   // Not earlier, because `upgrade` restores the previous version after a failed start only if the format is unchanged.
-  await markDataFormat(config.dataDir, STARTED_DATA_FORMAT).catch((error) =>
-    options.log.warn("cannot raise the format of the data directory", { reason: reasonOf(error) })
+  await markDataFormat(config.dataDir, STARTED_DATA_FORMAT).catch(
+    onFailure(options.log).warn("cannot raise the format of the data directory"),
   );
   using _trimming = returnFreeMemory();
   if (await end.promise === "restart") {
@@ -172,15 +171,11 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   stack.use(await lockAgent(config));
   const ballast = stack.use(await Ballast.open(dataDir, { reserve: config.diskReserve, log }));
   await markDataFormat(dataDir);
-  await enableListenerMigration().catch((error) =>
-    log.warn("connections that arrive during an upgrade or a change of certificates may be reset", {
-      reason: reasonOf(error),
-    })
+  await enableListenerMigration().catch(
+    onFailure(log).warn("connections that arrive during an upgrade or a change of certificates may be reset"),
   );
   if (options.isService) {
-    await raiseKernelLimits().catch((error) =>
-      log.warn("cannot raise the kernel's limits", { reason: reasonOf(error) })
-    );
+    await raiseKernelLimits().catch(onFailure(log).warn("cannot raise the kernel's limits"));
   }
   const allRoutes = await hostRoutes();
   const routes = classifyRoutes(allRoutes);

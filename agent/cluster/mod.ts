@@ -6,7 +6,7 @@
  */
 
 import type { VmSpawnRequest, WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { reasonOf } from "../../runtime/lib/errors.ts";
+import { onFailure } from "../../runtime/lib/log.ts";
 import type { HopEnd } from "../proxy/mod.ts";
 import type { NodeContext } from "../subsystem.ts";
 import { Members, type NodeKeys } from "./members/mod.ts";
@@ -120,9 +120,10 @@ export async function openMember(node: NodeContext, options: MemberOptions): Pro
     }),
   );
   if (formerKeys.length > 0) {
-    await records.reseal().then(() => formerKeys = [], (error) => {
-      log.warn("cannot encrypt the records with the cluster's key", { reason: reasonOf(error) });
-    });
+    await records.reseal().then(
+      () => formerKeys = [],
+      onFailure(log).warn("cannot encrypt the records with the cluster's key"),
+    );
   }
   const { enrolled } = members;
   // The callbacks can refer to `network`, because they only run when the metrics are scraped, after the port

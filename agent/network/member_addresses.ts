@@ -1,7 +1,6 @@
 import { isIPv6 } from "node:net";
-import { reasonOf } from "../../runtime/lib/errors.ts";
 import { isLoopback } from "../../runtime/lib/hosts.ts";
-import type { Log } from "../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../runtime/lib/log.ts";
 import { SharedRuns } from "../../runtime/lib/shared_runs.ts";
 import { networkOf } from "../../runtime/network/egress/cluster_networks.ts";
 import type { HostNetwork } from "../../runtime/network/host_network.ts";
@@ -77,9 +76,7 @@ export class MemberAddresses implements AsyncDisposable {
   }
 
   #changed(): void {
-    this.#runs.run().catch((error) =>
-      this.#options.log.warn("cannot update the addresses of the members", { reason: reasonOf(error) })
-    );
+    this.#runs.run().catch(onFailure(this.#options.log).warn("cannot update the addresses of the members"));
   }
 
   async #update(): Promise<void> {

@@ -6,7 +6,7 @@
  */
 
 import { Mutex } from "async-mutex";
-import { reasonOf } from "../../runtime/lib/errors.ts";
+import { onFailure } from "../../runtime/lib/log.ts";
 import type { HostNetwork } from "../../runtime/network/host_network.ts";
 import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";
@@ -183,9 +183,7 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
   stack.defer(settings.listen(setSiteSettings));
   // Send the base domain, HSTS and trusted proxy settings to the proxy before any route opens a port to
   // clients. If the proxy process fails here, its replacement starts with these settings.
-  setSiteSettings().catch((error) =>
-    log.error("cannot give the proxy its settings", { reason: reasonOf(error) })
-  );
+  setSiteSettings().catch(onFailure(log).error("cannot give the proxy its settings"));
   const memberAddresses = stack.use(
     new MemberAddresses({
       nodeId,
@@ -242,11 +240,8 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       publish: options.later.onChange,
       onMoved(address, isAssigned) {
         if (!isAssigned) {
-          resets.runExclusive(() => networks.resetClients(address)).catch((error) =>
-            log.warn("cannot close the connections to a floating address", {
-              address,
-              reason: reasonOf(error),
-            })
+          resets.runExclusive(() => networks.resetClients(address)).catch(
+            onFailure(log).warn("cannot close the connections to a floating address", { address }),
           );
         }
         return addressesChanged();

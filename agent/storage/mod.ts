@@ -10,7 +10,7 @@
 import type { Reclaim } from "../../runtime/kernel/disk_level.ts";
 import { Allowlist } from "../../runtime/access/allowlist.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
-import { reasonOf } from "../../runtime/lib/errors.ts";
+import { onFailure } from "../../runtime/lib/log.ts";
 import type { BlockStore } from "../../runtime/mirror/contract.ts";
 import { ManagedDirectoryStore } from "../../runtime/managed_directories/store.ts";
 import { blockManagedDirectories } from "../../runtime/managed_directories/transitions.ts";
@@ -333,9 +333,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     },
     collectGarbage({ everyMs, makeSpace }) {
       const timer = setInterval(() => {
-        volumes.removeAbandonedCopies().catch((error) =>
-          log.warn("cannot delete expired copies of volumes", { reason: reasonOf(error) })
-        );
+        volumes.removeAbandonedCopies().catch(onFailure(log).warn("cannot delete expired copies of volumes"));
         void makeSpace().then(() => sharedImages.garbage.collect());
       }, everyMs);
       stack.adopt(timer, clearInterval);

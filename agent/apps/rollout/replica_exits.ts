@@ -1,5 +1,4 @@
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { AppStore } from "../store/app_store.ts";
 
@@ -21,8 +20,8 @@ export function adjustExits(application: string, { store, manager, log }: Replic
   const finalIds = store.releases(application).filter(({ service }) => service!.exitIsFinal)
     .flatMap(({ replicaIds }) => replicaIds);
   for (const workload of replicas.filter(({ id }) => finalIds.includes(id))) {
-    manager.makeExitFinal(workload).catch((error) =>
-      log.warn("cannot store that a replica is not restarted", { id: workload.id, reason: reasonOf(error) })
+    manager.makeExitFinal(workload).catch(
+      onFailure(log).warn("cannot store that a replica is not restarted", { id: workload.id }),
     );
   }
 }

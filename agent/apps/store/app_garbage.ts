@@ -1,7 +1,7 @@
 import { nextTurn } from "../../../runtime/lib/async.ts";
-import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { overflowOf } from "../../cluster/records/core/quotas.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -98,11 +98,10 @@ export class AppGarbage {
       // If records were deleted that the application still needs, restore them one at a time, in order. The
       // order matters, because a stored file counts as needed only once the revision that refers to the file
       // is back.
-      this.#restoring.run(name, () => this.#restore(name, removed)).catch((error) =>
-        options.log.error("cannot restore a deleted record that an application still needs", {
+      this.#restoring.run(name, () => this.#restore(name, removed)).catch(
+        onFailure(options.log).error("cannot restore a deleted record that an application still needs", {
           key: removed.key,
-          reason: reasonOf(error),
-        })
+        }),
       );
     });
   }

@@ -3,7 +3,7 @@ import { Mutex } from "async-mutex";
 import { type EnrolResponse_Member, MemberRecordSchema } from "../../../proto/gen/hypercore/v1/member_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAtomically } from "../../../runtime/lib/files.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { DENIED_PREFIX, MEMBER_PREFIX, type SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 
@@ -156,9 +156,7 @@ export class Enrollers {
     this.#writing.runExclusive(async () => {
       this.#isStale = false;
       await writeAtomically(this.#path, `${JSON.stringify([...this.#known])}\n`);
-    }).catch((error) => {
-      this.#options.log.error("cannot store which node admitted each member", { reason: reasonOf(error) });
-    });
+    }).catch(onFailure(this.#options.log).error("cannot store which node admitted each member"));
   }
 }
 

@@ -1,5 +1,5 @@
 import { Mutex } from "async-mutex";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAtomically } from "../../../runtime/lib/files.ts";
 import type { HostPort } from "../../config.ts";
@@ -53,9 +53,9 @@ export class KnownAddresses {
     const text = JSON.stringify([...addresses].sort());
     if (text === JSON.stringify([...this.#addresses].sort())) return;
     this.#addresses = addresses;
-    this.#writing.runExclusive(() => writeAtomically(this.#path, `${text}\n`)).catch((error) => {
-      this.#log.error("cannot store the addresses of the other members", { reason: reasonOf(error) });
-    });
+    this.#writing.runExclusive(() => writeAtomically(this.#path, `${text}\n`)).catch(
+      onFailure(this.#log).error("cannot store the addresses of the other members"),
+    );
   }
 
   /** Waits until the pending writes of the members' addresses to disk have finished. */

@@ -7,9 +7,8 @@
 
 import type { Serf } from "../../../gossip/serf.ts";
 import { AbortScope, sleepUnref } from "../../../runtime/lib/async.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { PortProber } from "../../../runtime/network/probe/port_prober.ts";
 import type { HostPort } from "../../config.ts";
 import type { IdentityProver } from "../peer/handshake/transcript.ts";
@@ -179,8 +178,8 @@ export class Members implements AsyncDisposable {
         if (!isLater(keys, this.keyring!.id)) return;
         // The node `nodeId` has newer cluster keys, so fetch them. This fails if they cannot be stored, for
         // example because the disk is full.
-        this.#catchUp([nodeId], START_ANSWER_MS).catch((error) =>
-          log.error("cannot install the cluster's new keys", { from: nodeId, reason: reasonOf(error) })
+        this.#catchUp([nodeId], START_ANSWER_MS).catch(
+          onFailure(log).error("cannot install the cluster's new keys", { from: nodeId }),
         );
       },
       log,
@@ -285,11 +284,9 @@ export class Members implements AsyncDisposable {
     const stop = membership.listen({ members: note });
     note();
     const check = () =>
-      this.#check(membership).catch((error) => {
-        this.#options.log.warn("cannot check whether this node is still a member of the cluster", {
-          reason: reasonOf(error),
-        });
-      });
+      this.#check(membership).catch(
+        onFailure(this.#options.log).warn("cannot check whether this node is still a member of the cluster"),
+      );
     const timer = setInterval(check, CHECK_INTERVAL_MS);
     return {
       [Symbol.dispose]() {
@@ -418,12 +415,10 @@ export class Members implements AsyncDisposable {
 
   #dropOf(nodeId: string, isAffected?: (key: string) => boolean): void {
     const { records, log } = this.#options;
-    records.dropOf(nodeId, isAffected).then(() => this.onChange(), (error) => {
-      log.error("cannot discard the cluster records that a revoked node wrote", {
-        node: nodeId,
-        reason: reasonOf(error),
-      });
-    });
+    records.dropOf(nodeId, isAffected).then(
+      () => this.onChange(),
+      onFailure(log).error("cannot discard the cluster records that a revoked node wrote", { node: nodeId }),
+    );
   }
 
   async #replaceGossipKeys(keys: readonly Uint8Array[]): Promise<void> {

@@ -10,7 +10,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { differingParts, versionsFor, versionsIn, wantedOf } from "./core/comparison.ts";
 import { isMemberKey, MEMBER_PREFIX, type SignedRecord } from "./core/record.ts";
 import { SyncPlan } from "./core/sync_plan.ts";
@@ -218,9 +218,7 @@ export class RecordSync implements Disposable {
     const nextMs = this.#plan.nextMs(nowMs);
     if (nextMs === Infinity) return;
     this.#timer = setTimeout(() => {
-      this.tick().catch((error) =>
-        log.error("cannot compare the cluster records with another member", { reason: reasonOf(error) })
-      );
+      this.tick().catch(onFailure(log).error("cannot compare the cluster records with another member"));
       this.#arm();
     }, Math.max(0, nextMs - nowMs));
   }

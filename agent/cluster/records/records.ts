@@ -1,6 +1,6 @@
 import type { Record } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { cannot, reasonOf, type RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { Batch } from "./core/batch.ts";
 import { RANGE_TOMBSTONE_PREFIX, RangeTombstone, tombstonesToCompact } from "./core/range_tombstone.ts";
 import { journalBytes, readJournal } from "./core/journal.ts";
@@ -208,11 +208,9 @@ export class RecordStore implements Records, AsyncDisposable {
     await this.#write(key, {});
     if (this.#isCompacting) return;
     this.#isCompacting = true;
-    await this.#compactTombstones(quotaOf(key)).catch((error) => {
-      this.#options.log.error("cannot compact the tombstones of deleted cluster records", {
-        reason: reasonOf(error),
-      });
-    });
+    await this.#compactTombstones(quotaOf(key)).catch(
+      onFailure(this.#options.log).error("cannot compact the tombstones of deleted cluster records"),
+    );
     this.#isCompacting = false;
   }
 
@@ -361,11 +359,9 @@ export class RecordStore implements Records, AsyncDisposable {
     if (table.hasSynced) return;
     const entry = { kind: "progress", hasSynced: true, counter: table.counter } as const;
     table.apply(entry);
-    this.#submit((batch) => void batch.entries.push(entry)).catch((error) => {
-      this.#options.log.error("cannot save to disk that this node has synced the cluster records", {
-        reason: reasonOf(error),
-      });
-    });
+    this.#submit((batch) => void batch.entries.push(entry)).catch(
+      onFailure(this.#options.log).error("cannot save to disk that this node has synced the cluster records"),
+    );
   }
 
   /** Re-encrypts all secret records with the current key, and removes copies encrypted with older keys from the disk. */

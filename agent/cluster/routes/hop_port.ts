@@ -1,7 +1,7 @@
 import { createHash, hkdfSync } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
 import type { HostPort } from "../../config.ts";
@@ -124,8 +124,8 @@ export class HopPort implements Feature {
     const key = PROXY_PREFIX + nodeId;
     const record = records.get(key);
     if (record && certificateIn(record) === certificate.certPem) return;
-    await records.put(key, certificate.der).catch((error) =>
-      log.warn("cannot announce the certificate of this node's proxy", { reason: reasonOf(error) })
+    await records.put(key, certificate.der).catch(
+      onFailure(log).warn("cannot announce the certificate of this node's proxy"),
     );
   }
 

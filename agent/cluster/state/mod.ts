@@ -20,8 +20,7 @@ import { RecordService } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { HOST_ARCHITECTURE } from "../../../runtime/image/platform.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
 import { Changes } from "../../../runtime/lib/changes.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import type { AgentConfig } from "../../config.ts";
 import { KEY_CHANGE_REFUSAL } from "../members/gossip_keys.ts";
 import type { Members } from "../members/mod.ts";
@@ -145,9 +144,9 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
   const { signal } = left;
   stack.defer(() => left.abort());
   stack.defer(async () => {
-    await Promise.all([requestRecords.leave(), durable.saveLeftBehind(core.leftBehind)]).catch((error) => {
-      log.warn("cannot save to disk that this node is leaving the cluster", { reason: reasonOf(error) });
-    });
+    await Promise.all([requestRecords.leave(), durable.saveLeftBehind(core.leftBehind)]).catch(
+      onFailure(log).warn("cannot save to disk that this node is leaving the cluster"),
+    );
     if (membership.serf.aliveCount > 1) await membership.leave();
   });
   const changes = new Changes();

@@ -1,8 +1,8 @@
 import { create } from "@bufbuild/protobuf";
 import { FetchStateRequestSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { asError, reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { asError } from "../../../runtime/lib/errors.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { ClusterCore } from "../core/cluster_core.ts";
 import type { ClusterEffect } from "../core/contract.ts";
@@ -108,12 +108,11 @@ export class StateFetcher {
       return;
     }
     if (isWitness) this.#awaited.add(effect.nodeId);
-    const answer = await network.peer(effect.nodeId).checkNodes({ nodeIds }, { signal }).catch((error) => {
-      log.debug("a node that was asked to confirm another node's failure does not respond", {
+    const answer = await network.peer(effect.nodeId).checkNodes({ nodeIds }, { signal }).catch(
+      onFailure(log).debug("a node that was asked to confirm another node's failure does not respond", {
         node: effect.nodeId,
-        reason: reasonOf(error),
-      });
-    });
+      }),
+    );
     if (isWitness) this.#awaited.delete(effect.nodeId);
     if (answer === undefined) return;
     driver.input((nowMs) => core.witnessed(nowMs, effect, answer.unreachableNodeIds));

@@ -10,7 +10,7 @@ import { Mutex } from "async-mutex";
 import { overlaps, prefixOf } from "../../../runtime/lib/cidr.ts";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { networkSize } from "../../../runtime/lib/ipv4.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { addressCount, cidrsOf, DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { LimitUse } from "../../spec/limits.ts";
@@ -220,9 +220,7 @@ export class Subnets {
     this.#cluster = cluster;
     const { config: { subnetPool }, own: { cidr, former }, records, log } = this.#options;
     if (subnetPool !== undefined) {
-      await records.putPool(subnetPool).catch((error) =>
-        log.error("cannot set the subnet pool", { reason: reasonOf(error) })
-      );
+      await records.putPool(subnetPool).catch(onFailure(log).error("cannot set the subnet pool"));
     }
     if (former !== undefined) {
       this.#note(
@@ -374,9 +372,7 @@ export class Subnets {
     // would be reported as a write conflict.
     if (isEnforced() || members.values().some(({ id, status }) => status === "alive" && id < nodeId)) return;
     for (const id of records.claims.nodeIds.filter((id) => !members.has(id))) {
-      records.remove(id).catch((error) =>
-        log.warn("cannot free a subnet", { node: id, reason: reasonOf(error) })
-      );
+      records.remove(id).catch(onFailure(log).warn("cannot free a subnet", { node: id }));
     }
   }
 

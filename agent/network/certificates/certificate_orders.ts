@@ -1,7 +1,7 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { Rendezvous } from "../../cluster/core/rendezvous.ts";
@@ -191,9 +191,7 @@ export class CertificateOrders implements Disposable {
     clearTimeout(this.#timer);
     if (this.#options.signal.aborted) return;
     this.#timer = setTimeout(() => {
-      this.check().catch((error) =>
-        this.#options.log.error("cannot check certificates", { reason: reasonOf(error) })
-      );
+      this.check().catch(onFailure(this.#options.log).error("cannot check certificates"));
     }, delayMs);
   }
 
@@ -293,8 +291,8 @@ export class CertificateOrders implements Disposable {
 
   #forget(domain: string, { requestedMs }: StoredOrder): void {
     const { certificateRecords, log } = this.#options;
-    certificateRecords.removeOrder(domain, requestedMs).catch((error) =>
-      log.warn("cannot remove an obsolete certificate order", { domain, reason: reasonOf(error) })
+    certificateRecords.removeOrder(domain, requestedMs).catch(
+      onFailure(log).warn("cannot remove an obsolete certificate order", { domain }),
     );
   }
 
@@ -376,9 +374,7 @@ export class CertificateOrders implements Disposable {
     this.counters.completed++;
     const { issuer, notBeforeMs, notAfterMs } = certificateRecords.certificate(domain)!;
     this.#note(`"${domain}" has a certificate of ${issuer} until ${new Date(notAfterMs).toISOString()}`);
-    await this.#removeExpired(notBeforeMs).catch((error) =>
-      log.warn("cannot remove expired certificates", { reason: reasonOf(error) })
-    );
+    await this.#removeExpired(notBeforeMs).catch(onFailure(log).warn("cannot remove expired certificates"));
   }
 
   /**

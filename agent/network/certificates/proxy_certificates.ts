@@ -1,7 +1,6 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { CertificateOrderService } from "../../../proto/gen/hypercore/v1/certificate_pb.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
 import type { Proxy } from "../../proxy/mod.ts";
 import type { CertificateRecords } from "./certificate_records.ts";
@@ -86,9 +85,7 @@ export class ProxyCertificates {
   #follow(updates: SharedRuns, what: string): void {
     const { signal, log } = this.#options;
     if (signal.aborted) return;
-    updates.run().catch((error) =>
-      log.error(`cannot update the proxy's ${what}`, { reason: reasonOf(error) })
-    );
+    updates.run().catch(onFailure(log).error(`cannot update the proxy's ${what}`));
   }
 
   async #applyCertificates(): Promise<void> {

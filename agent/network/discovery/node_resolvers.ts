@@ -1,8 +1,7 @@
 import { statSync } from "node:fs";
 import { isIP } from "node:net";
 import ipaddr from "ipaddr.js";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
 import { parseResolvConf } from "../../../runtime/oci/resolv_conf.ts";
 import type { Proxy } from "../../proxy/mod.ts";
@@ -45,10 +44,7 @@ export function followResolvers(
         : { servers: nameServers(conf), hosts: [...hostAddresses(hosts)] },
     );
   };
-  const poll = () =>
-    void send().catch((error) =>
-      log.debug("cannot read the node's name servers", { reason: reasonOf(error) })
-    );
+  const poll = () => void send().catch(onFailure(log).debug("cannot read the node's name servers"));
   poll();
   return everyTick(POLL_MS, poll);
 }

@@ -9,8 +9,7 @@ import { isDeepStrictEqual } from "node:util";
 import { create } from "@bufbuild/protobuf";
 import { Mutex } from "async-mutex";
 import { type TunnelPath, TunnelPathSchema } from "../../../proto/gen/hypercore/v1/tunnel_pb.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
 import type { HostNetwork } from "../../../runtime/network/host_network.ts";
 import { subnetsOf, type Tunnel, type TunnelPeer } from "../../../runtime/network/tunnel/contract.ts";
@@ -214,9 +213,9 @@ export class NodeTunnel implements Feature {
     const { identity, records, log } = this.#options;
     if (this.#isAnnounced || performance.now() < this.#announceMs) return;
     this.#announceMs = performance.now() + ANNOUNCE_MS;
-    await records.put(TUNNEL_PREFIX + identity.nodeId, encodeTunnelEndpoint(this.#own.end)).catch((error) => {
-      log.warn("cannot announce this node's tunnel endpoint", { reason: reasonOf(error) });
-    });
+    await records.put(TUNNEL_PREFIX + identity.nodeId, encodeTunnelEndpoint(this.#own.end)).catch(
+      onFailure(log).warn("cannot announce this node's tunnel endpoint"),
+    );
   }
 
   #read(record: StoredRecord): void {
@@ -246,7 +245,7 @@ export class NodeTunnel implements Feature {
       this.#isUpdateDue = this.#havePathsChanged = false;
       this.#updatedMs = performance.now();
       if (!this.#stack.disposed) await this.#update();
-    }).catch((error) => this.#options.log.error("cannot update the tunnel", { reason: reasonOf(error) }));
+    }).catch(onFailure(this.#options.log).error("cannot update the tunnel"));
   }
 
   async #update(): Promise<void> {
@@ -321,8 +320,8 @@ export class NodeTunnel implements Feature {
     const { networks, log } = this.#options;
     if (this.#stack.disposed) return;
     log.info("closing the connections with a node that is gone", { subnet });
-    await networks.resetConnections(subnet).catch((error) => {
-      log.warn("cannot close the connections with a node that is gone", { subnet, reason: reasonOf(error) });
-    });
+    await networks.resetConnections(subnet).catch(
+      onFailure(log).warn("cannot close the connections with a node that is gone", { subnet }),
+    );
   }
 }

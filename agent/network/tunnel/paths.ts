@@ -1,5 +1,4 @@
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { parseSubnet } from "../../../runtime/network/subnet.ts";
 import { subnetsOf, type Tunnel, type TunnelPeer } from "../../../runtime/network/tunnel/contract.ts";
 import type { Life } from "../../cluster/core/state_table.ts";
@@ -145,9 +144,9 @@ export class Paths {
     const path = this.#paths.get(id);
     const { tunnel, nowMs, log } = this.#options;
     if (path === undefined || tunnel.mtu === undefined) return;
-    await (path.probing ??= this.#measure(path, tunnel.mtu).catch((error) => {
-      log.debug("cannot test the tunnel to a node", { node: id, reason: reasonOf(error) });
-    }).then(() => {
+    await (path.probing ??= this.#measure(path, tunnel.mtu).catch(
+      onFailure(log).debug("cannot test the tunnel to a node", { node: id }),
+    ).then(() => {
       path.probing = undefined;
       if (this.#paths.get(id) !== path || this.#options.signal.aborted) return;
       const isInDoubt = path.life === "live" ? path.misses > 0 || path.mtu === undefined : !path.isDead;

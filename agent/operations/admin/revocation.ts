@@ -1,6 +1,6 @@
-import { cannot, reasonOf, type RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { ClusterMember, StoredRequests } from "../../cluster/core/contract.ts";
@@ -246,14 +246,13 @@ async function distributeMembers(
   const others = aliveOthers(options).filter(({ id }) => id !== exceptId);
   // Send the list of members to the other nodes. The call that installs the cluster's keys also carries that
   // list, so make that call with the current keys. It changes no keys on a member that already has them.
-  await Promise.all(others.map(({ id, name }) =>
-    install(id, keyring.current).catch((error) => {
-      options.log.debug("cannot send the list of members to a member", {
-        node: name,
-        reason: reasonOf(error),
-      });
-    })
-  ));
+  await Promise.all(
+    others.map(({ id, name }) =>
+      install(id, keyring.current).catch(
+        onFailure(options.log).debug("cannot send the list of members to a member", { node: name }),
+      )
+    ),
+  );
 }
 
 function aliveOthers({ membership }: KeyDistributionOptions): ClusterMember[] {

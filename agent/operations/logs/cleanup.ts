@@ -1,5 +1,6 @@
 import { applicationOf } from "../../../runtime/contract/logs.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { onFailure } from "../../../runtime/lib/log.ts";
 import type { LogsOptions } from "./types.ts";
 
 type Options = Pick<LogsOptions, "apps" | "engine" | "manager" | "log">;
@@ -19,7 +20,7 @@ export function removeLogsWithApplications(options: Options): AsyncDisposable {
       const application = kept && applicationOf(kept);
       if (application !== undefined) await removeLogsOfEarlier(application, options);
     }
-  })().catch((error) => log.error("cannot watch for logs to delete", { reason: reasonOf(error) }));
+  })().catch(onFailure(log).error("cannot watch for logs to delete"));
   return {
     async [Symbol.asyncDispose]() {
       closed.abort();

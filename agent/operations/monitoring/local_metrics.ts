@@ -6,8 +6,7 @@ import type {
   WorkloadMetricsSchema,
 } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import type { ContainerEngine, ContainerUsage } from "../../../runtime/engine.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { percentileMs, type Proxy, sumByWorkload, type WorkloadRequests } from "../../proxy/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
@@ -46,9 +45,7 @@ export class LocalMetrics implements Disposable {
   constructor(options: LocalMetricsOptions) {
     this.#options = options;
     this.#timer = setInterval(() => {
-      this.#record().catch((error) => {
-        options.log.warn("cannot measure the workloads", { reason: reasonOf(error) });
-      });
+      this.#record().catch(onFailure(options.log).warn("cannot measure the workloads"));
     }, MINUTE_MS);
   }
 

@@ -1,7 +1,7 @@
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { addCounts, MAX_SERVICES, noRequests, OTHER_SERVICES, type Proxy } from "../../proxy/mod.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
@@ -56,9 +56,9 @@ export class ServiceMetrics implements AsyncDisposable {
     for (const workload of manager.list()) this.#follow(workload).cpuUs = undefined;
     this.#watching = this.#watch();
     this.#timer = setInterval(() => {
-      this.#update().then(() => this.#sweep()).catch((error) => {
-        log.warn("cannot update the metrics of the services", { reason: reasonOf(error) });
-      });
+      this.#update().then(() => this.#sweep()).catch(
+        onFailure(log).warn("cannot update the metrics of the services"),
+      );
     }, SWEEP_MS);
   }
 

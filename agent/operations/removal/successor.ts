@@ -1,7 +1,7 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { SuccessorService } from "../../../proto/gen/hypercore/v1/removal_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { onFailure } from "../../../runtime/lib/log.ts";
 import { callerOf } from "../../cluster/peer/mod.ts";
 import { clientOfCall } from "../../rpc/principal.ts";
 import { acceptDecided } from "../../scheduling/moves/unused_volumes.ts";
@@ -59,8 +59,8 @@ export class Successor implements AsyncDisposable {
         const { nodeId } = callerOf(context);
         const done = this.#endMembership(nodeId, clientOfCall(context.requestHeader));
         this.latest = { nodeId, done };
-        this.#settled = done.catch((error) =>
-          log.warn("cannot remove a node from the list of members", { nodeId, reason: reasonOf(error) })
+        this.#settled = done.catch(
+          onFailure(log).warn("cannot remove a node from the list of members", { nodeId }),
         );
         // In a cluster with join tokens, respond only after the departing node has been removed from the
         // members. In other clusters, waiting would deadlock: there the node removes itself by leaving

@@ -15,6 +15,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/settings_pb.ts";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
+import { onFailure } from "../../../runtime/lib/log.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import type { SettingName } from "../../config.ts";
@@ -124,8 +125,8 @@ export class Settings implements Feature {
     const { cluster: { records, members }, hasJoined } = this.options;
     const { nodeId, config, log } = this.node;
     if (hasJoined || members.enrolled.hasUsedToken(nodeId)) return;
-    await shareFlags(records, config.settings).catch((error) =>
-      log.error("cannot pass this node's settings on to the other nodes", { reason: reasonOf(error) })
+    await shareFlags(records, config.settings).catch(
+      onFailure(log).error("cannot pass this node's settings on to the other nodes"),
     );
   }
 

@@ -1,7 +1,6 @@
 import { isDeepStrictEqual } from "node:util";
 import type { KeyPair } from "../../../runtime/deno/listeners.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { storeGroups } from "../routing/route_groups.ts";
 import { sumByWorkload } from "../telemetry/counters.ts";
 import type { ListenOptions, RelayPort, ReplaceableProxy, RouteChanges } from "../types.ts";
@@ -59,8 +58,8 @@ export class ProxyCalls {
   async restore({ groups, listening, settings, names, defaultCertificate, held }: ProxyState): Promise<void> {
     const restore = async (name: Setter) => {
       if (!(name in settings) || isDeepStrictEqual(settings[name], this.#state.settings[name])) return;
-      await this.set(name, settings[name]).catch((error) =>
-        this.options.log.error("cannot restore a setting of the proxy", { name, reason: reasonOf(error) })
+      await this.set(name, settings[name]).catch(
+        onFailure(this.options.log).error("cannot restore a setting of the proxy", { name }),
       );
     };
     await this.setNames(names);

@@ -1,5 +1,5 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import type { ArgumentsOf } from "../rpc/link.ts";
 import type { RouteChanges } from "../types.ts";
 import type { HostCalls } from "./host.ts";
@@ -115,7 +115,7 @@ export class Predecessors {
     this.#ending.push(
       process.child.stop(isGraceful ? undefined : 0).then(
         () => this.log.info("a replaced proxy process has exited", { reason }),
-        (error) => this.log.warn("cannot stop a replaced proxy process", { reason: reasonOf(error) }),
+        onFailure(this.log).warn("cannot stop a replaced proxy process"),
       ),
     );
   }

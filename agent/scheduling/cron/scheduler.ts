@@ -5,7 +5,7 @@ import {
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { runsOf } from "../../cluster/state/scheduled_runs.ts";
@@ -115,9 +115,7 @@ export class Scheduler implements Disposable {
     clearTimeout(this.#timer);
     if (this.#options.signal.aborted) return;
     this.#timer = setTimeout(() => {
-      this.check().catch((error) =>
-        this.#options.log.error("cannot check schedules", { reason: reasonOf(error) })
-      );
+      this.check().catch(onFailure(this.#options.log).error("cannot check schedules"));
     }, delayMs);
   }
 

@@ -2,7 +2,7 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { bareReason, reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
 import { exclusionOf } from "../../cluster/state/constraints.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -178,11 +178,11 @@ export class FailedStarts implements AsyncDisposable {
   #attempt({ id, name }: Register, work: () => Promise<void>): void {
     if (this.#attempts.has(id)) return;
     const done: Promise<void> = work()
-      .catch((error) =>
-        this.#options.log.warn(
+      .catch(
+        onFailure(this.#options.log).warn(
           "cannot hand a volume over to another node after its workload failed to start",
-          { volume: name, reason: reasonOf(error) },
-        )
+          { volume: name },
+        ),
       )
       .finally(() => this.#attempts.set(id, { done, untilMs: performance.now() + RETRY_MS }));
     this.#attempts.set(id, { done, untilMs: Infinity });

@@ -1,6 +1,6 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { recentShutdowns, shutsDownTooOften } from "./core/failback.ts";
 
 const FILE = "shutdowns.json";
@@ -59,8 +59,8 @@ export class PlannedShutdowns {
     if (isFlapping) {
       this.#log.warn("this machine shuts down often, so its services will wait before they fail back");
     }
-    await this.#write({ timesMs, groups: isFlapping ? [] : groups }).catch((error) =>
-      this.#log.warn("cannot record that this shutdown is planned", { reason: reasonOf(error) })
+    await this.#write({ timesMs, groups: isFlapping ? [] : groups }).catch(
+      onFailure(this.#log).warn("cannot record that this shutdown is planned"),
     );
   }
 

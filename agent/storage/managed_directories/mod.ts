@@ -11,6 +11,7 @@ import {
   IdentifiedPathSchema,
   type SettleCoversRequest,
 } from "../../../proto/gen/hypercore/v1/cover_pb.ts";
+import { onFailure } from "../../../runtime/lib/log.ts";
 import { openWithoutLinks } from "../../../runtime/trees/foreign_trees.ts";
 import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
@@ -199,11 +200,11 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     // the files of a plain directory stay accessible to shells and other programs after the volume is
     // replaced.
     if (isMirrored || (await this.pathsOf(name)).length === 0) return;
-    await Deno.realPath(this.#mounts.volumes.dataPath(keptAs)).then(evictShells).catch((error) =>
-      this.#options.log.warn("cannot block access to the old files of a volume that was replaced", {
-        name,
-        reason: reasonOf(error),
-      })
+    await Deno.realPath(this.#mounts.volumes.dataPath(keptAs)).then(evictShells).catch(
+      onFailure(this.#options.log).warn(
+        "cannot block access to the old files of a volume that was replaced",
+        { name },
+      ),
     );
   }
 

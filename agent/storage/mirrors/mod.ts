@@ -11,7 +11,8 @@ import type { Registry } from "prom-client";
 import type { Reclaim } from "../../../runtime/kernel/disk_level.ts";
 import { CopyService, MirrorService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
+import { onFailure } from "../../../runtime/lib/log.ts";
 import { type BlockStore, SHUTDOWN_FLUSH_MS } from "../../../runtime/mirror/contract.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
 import { startsNothing } from "../../cluster/core/liveness/conditions.ts";
@@ -184,9 +185,7 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
       files.isDeparting = true;
       using deadline = new AbortScope([], { timeoutMs: SHUTDOWN_FLUSH_MS });
       await Promise.all([held.shutDown(deadline.signal), awaitDismissal(context, deadline.signal)]);
-      await files.shutDown().catch((error) =>
-        log.warn("cannot close the copies of volumes", { reason: reasonOf(error) })
-      );
+      await files.shutDown().catch(onFailure(log).warn("cannot close the copies of volumes"));
     },
     async [Symbol.asyncDispose]() {
       closing.abort(cannot("go on", "canceled", "the agent is stopping"));

@@ -3,6 +3,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { exists } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import { onFailure } from "../../../runtime/lib/log.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { imageUsage, treeUsage, volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { isOfSlot } from "../../../runtime/volumes/generated_names.ts";
@@ -208,11 +209,8 @@ export class SettingsManager {
   ): Promise<void> {
     const { manager, store, log } = this.#context;
     const volume = this.#held.find(name);
-    await volume?.conversions.remountUnused().catch((error) =>
-      log.warn("cannot change the journaling mode of a volume, will retry", {
-        volume: name,
-        reason: reasonOf(error),
-      })
+    await volume?.conversions.remountUnused().catch(
+      onFailure(log).warn("cannot change the journaling mode of a volume, will retry", { volume: name }),
     );
     if (volume === undefined || !await volume.conversions.isDue()) return;
     const isNew = await this.#isNew(name);
@@ -438,9 +436,7 @@ export class SettingsManager {
       for (const { name, minCopies: _min, requestedMin: _requested, limitBytes = 0, ...former } of before) {
         if (hasImage(groups.own(name)) === wantsImage(changes.get(name))) continue;
         await store(name, (known) => amend(known, { ...former, limitBytes }))
-          .catch((
-            cause,
-          ) => log.warn("cannot undo the settings of a volume", { name, reason: reasonOf(cause) }));
+          .catch(onFailure(log).warn("cannot undo the settings of a volume", { name }));
       }
       throw error;
     }

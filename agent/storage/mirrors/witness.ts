@@ -1,5 +1,5 @@
 import { AbortScope, SingleFlight } from "../../../runtime/lib/async.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { onFailure } from "../../../runtime/lib/log.ts";
 import { BRIEF_PROBES, LONG_PROBES, type ProbeSeries } from "../../cluster/state/machine_probe.ts";
 import { mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
@@ -37,12 +37,10 @@ export async function askWitnesses(
     witnessesOf(register).map(async (nodeId) => {
       const verdict = await nodes.client(nodeId).judge({ register }, { signal: calls.signal }).then(
         ({ verdict }) => VERDICTS.find((each) => each === verdict),
-        (error): undefined => {
-          log.debug("a node that was asked whether the primary or its mirror is at fault does not respond", {
-            nodeId,
-            reason: reasonOf(error),
-          });
-        },
+        onFailure(log).debug(
+          "a node that was asked whether the primary or its mirror is at fault does not respond",
+          { nodeId },
+        ),
       );
       if (verdict === undefined || decided.signal.aborted) return;
       result = verdict;
@@ -157,8 +155,8 @@ export class Witness {
   async #tell(nodeId: string, holder: string): Promise<void> {
     const { nodeId: selfId, nodes, signal, log } = this.#context;
     if (nodeId === selfId) return this.#takeovers.relieve({ holder, witness: selfId });
-    await nodes.client(nodeId).relieve({ holder }, { signal, timeoutMs: VERDICT_MS }).catch((error) =>
-      log.warn("cannot ask a mirror to take over", { nodeId, reason: reasonOf(error) })
+    await nodes.client(nodeId).relieve({ holder }, { signal, timeoutMs: VERDICT_MS }).catch(
+      onFailure(log).warn("cannot ask a mirror to take over", { nodeId }),
     );
   }
 }

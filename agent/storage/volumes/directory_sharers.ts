@@ -1,6 +1,5 @@
 import type { ContainerMount } from "../../../runtime/engine.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
 import { isSystemPath } from "../../../runtime/volumes/names.ts";
 import { realPaths } from "../../../runtime/volumes/node_paths.ts";
@@ -94,11 +93,11 @@ export class DirectorySharers implements Disposable {
     const ended = spec.job
       ? manager.stop(id, { graceMs })
       : manager.interrupt(id, { reason, graceMs, wakes: true });
-    await ended.catch((error) =>
-      log.warn("cannot stop a workload that mounts a managed directory which has moved to another node", {
-        id,
-        reason: reasonOf(error),
-      })
+    await ended.catch(
+      onFailure(log).warn(
+        "cannot stop a workload that mounts a managed directory which has moved to another node",
+        { id },
+      ),
     );
   }
 }

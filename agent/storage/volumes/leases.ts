@@ -3,7 +3,7 @@ import type { Deadline, Deadlines, Fence } from "../../../runtime/container/fenc
 import { sleep } from "../../../runtime/lib/async.ts";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import type { VolumeUser } from "../../workloads/volume_provider.ts";
 import { canFailOver, isConfirmed, isRenewedByWrites, leaseEndMs, workloadEndMs } from "./core/lease.ts";
@@ -161,9 +161,7 @@ export class Leases implements AsyncDisposable {
     const used = new Set(users().filter(({ isRunning }) => isRunning).flatMap(({ volumes }) => volumes));
     const leased = [...this.#leases.values()].filter(({ name, isLeased }) => isLeased && used.has(name));
     await Promise.all(leased.map((lease) => this.#lock.run(lease.name, () => this.#extend(lease))));
-    await this.#setFence().catch((error) =>
-      log.error("cannot extend the leases on volumes", { reason: reasonOf(error) })
-    );
+    await this.#setFence().catch(onFailure(log).error("cannot extend the leases on volumes"));
   }
 
   /**
@@ -266,9 +264,7 @@ export class Leases implements AsyncDisposable {
           reason: "its node cannot renew the lease on its volume, so another node may take over",
           graceMs: earlyMs / 3,
         })
-          .catch((error) =>
-            log.warn("cannot stop a workload whose volume lease has expired", { id, reason: reasonOf(error) })
-          )
+          .catch(onFailure(log).warn("cannot stop a workload whose volume lease has expired", { id }))
           .finally(() => this.#interrupted.delete(id));
       }
     }
@@ -404,9 +400,7 @@ export class Leases implements AsyncDisposable {
       await store.mark(name, "leased", false);
       lease.isLeased = false;
       await this.#setFence();
-    }).catch((error) =>
-      log.debug("cannot change the lease on a volume, will retry", { volume: name, reason: reasonOf(error) })
-    );
+    }).catch(onFailure(log).debug("cannot change the lease on a volume, will retry", { volume: name }));
   }
 
   /**

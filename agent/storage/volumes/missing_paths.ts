@@ -1,8 +1,8 @@
 import { posix } from "node:path";
 import type { ContainerMount } from "../../../runtime/engine.ts";
-import { cannot, reasonOf, type RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isMissing } from "../../../runtime/lib/files.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { isWithin } from "../../../runtime/lib/paths.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { VolumeStore } from "../../../runtime/volumes/mod.ts";
@@ -50,8 +50,8 @@ export async function observeDisks(
 ): Promise<void> {
   const paths = hostPathsOf(mounts);
   if (paths.length === 0) return;
-  await sourceDisks.observe(paths).catch((error) =>
-    log.warn("cannot record on which disks the mounted paths are", { reason: reasonOf(error) })
+  await sourceDisks.observe(paths).catch(
+    onFailure(log).warn("cannot record on which disks the mounted paths are"),
   );
 }
 

@@ -2,8 +2,9 @@ import { statfs } from "node:fs/promises";
 import type { Reclaim } from "../../../runtime/kernel/disk_level.ts";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
-import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { makeDirectory } from "../../../runtime/lib/files.ts";
+import { onFailure } from "../../../runtime/lib/log.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import {
   checkContainment,
@@ -115,9 +116,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     // Finish deleting previously removed volumes in the background, because that may take long, or fail for
     // files that cannot be deleted.
     const completeRemovals = await store.clean();
-    completeRemovals().catch((error) =>
-      log.error("cannot delete removed volumes", { reason: reasonOf(error) })
-    );
+    completeRemovals().catch(onFailure(log).error("cannot delete removed volumes"));
     await this.copies.join(cluster);
     await this.#leases.join();
   }
@@ -195,8 +194,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const undo = async () => {
       for (const name of created) {
         if (isShared(name)) continue;
-        await this.remove(name).catch((error) =>
-          log.warn("cannot remove the new volume of a failed start", { name, reason: reasonOf(error) })
+        await this.remove(name).catch(
+          onFailure(log).warn("cannot remove the new volume of a failed start", { name }),
         );
       }
     };
@@ -455,11 +454,11 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       return await copies.setAside(volume, "was set aside", isRenewal ? { nameAt: previousName } : {});
     }).finally(() => reserved.delete(name));
     if (keptAs === undefined) throw refusal(name, "it was removed meanwhile");
-    await mirrors?.open(keptAs).catch((error) =>
-      this.#options.log.warn("cannot mount the disk image of a volume that was set aside, will retry", {
-        name: keptAs,
-        reason: reasonOf(error),
-      })
+    await mirrors?.open(keptAs).catch(
+      onFailure(this.#options.log).warn(
+        "cannot mount the disk image of a volume that was set aside, will retry",
+        { name: keptAs },
+      ),
     );
     return keptAs;
   }
@@ -614,7 +613,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   async #delete(name: string): Promise<void> {
     const { store, log } = this.#options;
     const deleted = (await store.hide(name))();
-    deleted.catch((error) => log.error("cannot delete a removed volume", { name, reason: reasonOf(error) }));
+    deleted.catch(onFailure(log).error("cannot delete a removed volume", { name }));
     using patience = new AbortScope([], { timeoutMs: DELETE_MS });
     await untilAborted(deleted, patience.signal).catch((error) => {
       if (!patience.signal.aborted) throw error;

@@ -2,7 +2,7 @@ import { createHash } from "node:crypto";
 import { posix } from "node:path";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
 import { isSystemPath } from "../../../runtime/volumes/names.ts";
 import { mountRefusal } from "../../../runtime/volumes/node_paths.ts";
@@ -86,10 +86,8 @@ export class ReadDirectories implements AsyncDisposable {
     const { manager, log } = this.#options;
     while (await nextTick(POLL_MS, this.#closing.signal)) {
       for (const { record } of manager.list()) await this.note(record.request);
-      await this.#forgetRemoved().catch((error) =>
-        log.warn("cannot remove the record of a directory that no workload reads any more", {
-          reason: reasonOf(error),
-        })
+      await this.#forgetRemoved().catch(
+        onFailure(log).warn("cannot remove the record of a directory that no workload reads any more"),
       );
     }
   }

@@ -4,7 +4,7 @@ import { RegisterService } from "../../../proto/gen/hypercore/v1/register_pb.ts"
 import { AbortScope, allDone, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
 import {
   type Change,
@@ -244,11 +244,8 @@ export class Registers {
     if (value === undefined) return;
     const isNeeded = value.holder !== "" || value.hasOldCopies || value.givenUpAtMs !== undefined ||
       hasBackups(id);
-    await (isNeeded ? records.publish(value) : records.withdraw(id)).catch((error) =>
-      log.error("cannot announce a volume's state to the cluster", {
-        volume: value.name,
-        reason: reasonOf(error),
-      })
+    await (isNeeded ? records.publish(value) : records.withdraw(id)).catch(
+      onFailure(log).error("cannot announce a volume's state to the cluster", { volume: value.name }),
     );
   }
 

@@ -1,7 +1,7 @@
 import { allDone } from "../../../runtime/lib/async.ts";
-import { cannot, reasonOf, type RuntimeError } from "../../../runtime/lib/errors.ts";
+import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { directories, readIfExists, syncDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { nextCopy, takeBack } from "./core/epochs.ts";
 import { copiesOf, hasImage, wantsImage } from "./core/mirroring.ts";
@@ -248,11 +248,10 @@ export class Replacements {
     await allDone(
       names.filter((name) => reserved.get(name) === JUST_REPLACED).map(async (name) => {
         reserved.delete(name);
-        await copies.mirrors?.open(name).catch((error) =>
-          log.warn("cannot mount the disk image that a restore has set aside, will retry", {
+        await copies.mirrors?.open(name).catch(
+          onFailure(log).warn("cannot mount the disk image that a restore has set aside, will retry", {
             name,
-            reason: reasonOf(error),
-          })
+          }),
         );
       }),
     );
@@ -262,9 +261,7 @@ export class Replacements {
   async drop(id: string): Promise<void> {
     const { store, log } = this.#options;
     const deleteData = await store.hideDirectory(this.#staged(id).dir);
-    deleteData().catch((error) =>
-      log.error("cannot delete the temporary data of a restore", { reason: reasonOf(error) })
-    );
+    deleteData().catch(onFailure(log).error("cannot delete the temporary data of a restore"));
   }
 
   #staged(id: string): VolumeStore {

@@ -1,7 +1,7 @@
 import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
 import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import { nameWithTime } from "../../../runtime/volumes/names.ts";
@@ -377,9 +377,7 @@ export class VolumeCopies implements AsyncDisposable {
     const { store, log } = this.#options;
     this.managedDirectories?.unmountLive(name);
     const deleteData = await store.hide(name);
-    deleteData().catch((error) =>
-      log.error("cannot delete a copy of a volume", { name, reason: reasonOf(error) })
-    );
+    deleteData().catch(onFailure(log).error("cannot delete a copy of a volume", { name }));
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -588,11 +586,10 @@ class RegisterMaintenance {
       // Reading the volume's replicated state from the voting nodes finishes the transaction.
       if (value.joint !== undefined && Math.abs(nowMs() - atMs) > REPAIR_MS) await registers.read(value);
       if (isOwn) {
-        await this.#replaceVoters(value, electorate ??= this.electorate()).catch((error) =>
-          log.debug("cannot replace one of the nodes that track a volume's owner, will retry", {
+        await this.#replaceVoters(value, electorate ??= this.electorate()).catch(
+          onFailure(log).debug("cannot replace one of the nodes that track a volume's owner, will retry", {
             volume: value.name,
-            reason: reasonOf(error),
-          })
+          }),
         );
       } else if (value.joint === undefined && published === undefined && nowMs() - atMs > FORGET_MS) {
         if (value.holder === "" || !value.voters.some((voter) => voter.id === votes.id)) {
@@ -618,11 +615,10 @@ class RegisterMaintenance {
     for (let at = 0; at < values.length && !signal.aborted; at += MAX_FIRST_READS) {
       await Promise.all(
         values.slice(at, at + MAX_FIRST_READS).map((value) =>
-          recovery.recover(value).catch((error) =>
-            log.warn("cannot recover this node's votes on the owners of volumes", {
+          recovery.recover(value).catch(
+            onFailure(log).warn("cannot recover this node's votes on the owners of volumes", {
               volume: value.name,
-              reason: reasonOf(error),
-            })
+            }),
           )
         ),
       );

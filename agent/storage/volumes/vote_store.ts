@@ -1,5 +1,5 @@
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
 import { journalBytes, readJournal } from "../../cluster/records/core/journal.ts";
 import type { RecordDisk } from "../../cluster/records/record_file.ts";
@@ -70,8 +70,8 @@ export class VoteStore implements AsyncDisposable {
       log.error("the file with this node's votes on the owners of volumes is damaged; voting under a new id");
     }
     const store = new VoteStore(options, { id: randomId(), votes, appended: Infinity });
-    await store.#writes.run().catch((error) =>
-      log.error("cannot store this node's votes on the owners of volumes", { reason: reasonOf(error) })
+    await store.#writes.run().catch(
+      onFailure(log).error("cannot store this node's votes on the owners of volumes"),
     );
     return store;
   }
@@ -125,10 +125,8 @@ export class VoteStore implements AsyncDisposable {
    * throws, because the state can be read from the voting nodes again.
    */
   async learn(value: Register): Promise<void> {
-    await this.vote({ base: value }).catch((error) =>
-      this.#options.log.error("cannot store this node's votes on the owners of volumes", {
-        reason: reasonOf(error),
-      })
+    await this.vote({ base: value }).catch(
+      onFailure(this.#options.log).error("cannot store this node's votes on the owners of volumes"),
     );
   }
 

@@ -1,7 +1,6 @@
-import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { bootId } from "../../../runtime/mirror/daemon.ts";
 import { TAG } from "../../cluster/core/tags.ts";
 import { decodeLosses, encodeLosses, NO_LOSSES, withForcedUnmount } from "./core/write_losses.ts";
@@ -38,9 +37,7 @@ export class WriteLossLog {
   /** Reads the file. Records a failure if the machine has booted since, and was not shut down cleanly. */
   static async open({ dataDir, stateDir }: Omit<Options, "log">, log: Log): Promise<WriteLossLog> {
     const opened = new WriteLossLog({ dataDir, stateDir, log });
-    await opened.#load().catch((error) =>
-      log.warn("cannot tell whether this machine has crashed", { reason: reasonOf(error) })
-    );
+    await opened.#load().catch(onFailure(log).warn("cannot tell whether this machine has crashed"));
     return opened;
   }
 
@@ -87,8 +84,6 @@ export class WriteLossLog {
     return this.#writing.run(() => {
       const stored: Stored = { isInUse: this.#isInUse, losses: encodeLosses(this.#losses) };
       return writeAtomically(this.#path, JSON.stringify(stored));
-    }).catch((error) =>
-      this.#options.log.warn("cannot record which writes may have been lost", { reason: reasonOf(error) })
-    );
+    }).catch(onFailure(this.#options.log).warn("cannot record which writes may have been lost"));
   }
 }
