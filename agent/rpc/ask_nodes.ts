@@ -32,15 +32,13 @@ export async function askNodes<Node extends KnownNode>(
   const nodes = core.nodes().filter((node) =>
     node.life === "live" && node.kind === "hypercore" && isWanted(node)
   );
-  await Promise.all(nodes.map((node) =>
-    places.run(async () => {
-      try {
-        await ask(node);
-      } catch (error) {
-        signal.throwIfAborted();
-        missing[node.name] = reasonOf(error);
-      }
-    }, signal)
-  ));
+  await places.map(nodes, async (node) => {
+    try {
+      await ask(node);
+    } catch (error) {
+      signal.throwIfAborted();
+      missing[node.name] = reasonOf(error);
+    }
+  }, signal);
   return missing;
 }

@@ -145,6 +145,15 @@ export class Semaphore {
     return await work();
   }
 
+  /** Runs `work` for each item with a permit, and returns the results as `Promise.all` does. */
+  map<T, R>(
+    items: readonly T[],
+    work: (item: T, at: number) => Promise<R>,
+    signal?: AbortSignal,
+  ): Promise<R[]> {
+    return Promise.all(items.map((item, at) => this.run(() => work(item, at), signal)));
+  }
+
   #wait(signal?: AbortSignal): Promise<void> {
     return new Promise((resolve, reject) => {
       const enter = () => {

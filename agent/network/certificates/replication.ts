@@ -32,22 +32,20 @@ export async function replicate(
   const others = core.nodes().filter(({ isSelf, kind, life }) =>
     !isSelf && kind === "hypercore" && life === "live"
   );
-  const confirmed = await Promise.all(others.map(({ id }) =>
-    calls.run(async () => {
-      try {
-        await network.client(CertificateOrderService, id).confirm(request, { timeoutMs: CONFIRM_MS, signal });
-        return true;
-      } catch (error) {
-        signal.throwIfAborted();
-        log.debug("a member has not confirmed that it stores a certificate's record", {
-          key,
-          node: id,
-          reason: reasonOf(error),
-        });
-        return false;
-      }
-    }, signal)
-  ));
+  const confirmed = await calls.map(others, async ({ id }) => {
+    try {
+      await network.client(CertificateOrderService, id).confirm(request, { timeoutMs: CONFIRM_MS, signal });
+      return true;
+    } catch (error) {
+      signal.throwIfAborted();
+      log.debug("a member has not confirmed that it stores a certificate's record", {
+        key,
+        node: id,
+        reason: reasonOf(error),
+      });
+      return false;
+    }
+  }, signal);
   const count = 1 + confirmed.filter(Boolean).length;
   const { known } = core.headcount;
   if (needsMajority && count * 2 <= known) {

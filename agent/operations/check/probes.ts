@@ -162,31 +162,29 @@ export class Probes {
     const byNode = Map.groupBy(workloads, (each) => each.nodeId);
     const tried = triesPorts ? Math.min(MAX_TRIED_PEERS, nodes.length - 1) : 0;
     const calls = new Semaphore(MAX_PROBED);
-    await Promise.all(nodes.map((node, at) =>
-      calls.run(async () => {
-        const peerIds = Array.from({ length: tried }, (_, next) => nodes[(at + next + 1) % nodes.length].id);
-        const request = { paths, imageDigests, peerIds, triesContainer };
-        const askedMs = Date.now();
-        try {
-          const { nowMs, ...probe } = node.id === nodeId
-            ? await this.#probeSelf(request, signal)
-            : await network.client(LossPeerService, node.id).probe(request, { signal, timeoutMs: PROBE_MS });
-          // Estimate the offset of the other node's clock. That node read its clock at an unknown moment
-          // during the call, so count only the amount by which its reading lies before the call's start or
-          // after the call's end.
-          const clockOffsetMs = Math.min(0, Number(nowMs) - askedMs) +
-            Math.max(0, Number(nowMs) - Date.now());
-          node.probe = { ...probe, clockOffsetMs };
-          node.free = { ...node.free, memoryMib: probe.freeMemoryMib ?? node.free.memoryMib };
-          for (const each of byNode.get(node.id) ?? []) {
-            each.usedMemoryMib = probe.usedMemoryMib[each.state.id];
-          }
-        } catch (error) {
-          signal.throwIfAborted();
-          node.probeFailure = reasonOf(error);
+    await calls.map(nodes, async (node, at) => {
+      const peerIds = Array.from({ length: tried }, (_, next) => nodes[(at + next + 1) % nodes.length].id);
+      const request = { paths, imageDigests, peerIds, triesContainer };
+      const askedMs = Date.now();
+      try {
+        const { nowMs, ...probe } = node.id === nodeId
+          ? await this.#probeSelf(request, signal)
+          : await network.client(LossPeerService, node.id).probe(request, { signal, timeoutMs: PROBE_MS });
+        // Estimate the offset of the other node's clock. That node read its clock at an unknown moment
+        // during the call, so count only the amount by which its reading lies before the call's start or
+        // after the call's end.
+        const clockOffsetMs = Math.min(0, Number(nowMs) - askedMs) +
+          Math.max(0, Number(nowMs) - Date.now());
+        node.probe = { ...probe, clockOffsetMs };
+        node.free = { ...node.free, memoryMib: probe.freeMemoryMib ?? node.free.memoryMib };
+        for (const each of byNode.get(node.id) ?? []) {
+          each.usedMemoryMib = probe.usedMemoryMib[each.state.id];
         }
-      }, signal)
-    ));
+      } catch (error) {
+        signal.throwIfAborted();
+        node.probeFailure = reasonOf(error);
+      }
+    }, signal);
   }
 
   /**

@@ -92,12 +92,10 @@ export class History {
     if (!tail) return ranges;
     const places = new Semaphore(CONCURRENT_COUNTS);
     const shared = [...Map.groupBy(logs, ({ name }) => name).values()].filter(({ length }) => length > 1);
-    await Promise.all(shared.map((group) =>
-      places.run(async () => {
-        const counts = await this.#countLast(group, tail);
-        for (const log of group) ranges.get(log)!.tail = counts.get(log) ?? 0;
-      })
-    ));
+    await places.map(shared, async (group) => {
+      const counts = await this.#countLast(group, tail);
+      for (const log of group) ranges.get(log)!.tail = counts.get(log) ?? 0;
+    });
     return ranges;
   }
 

@@ -58,10 +58,10 @@ export async function surveyLogs(selection: Selection, options: Options): Promis
       (kind === "hypercore" && (tag === undefined ? hasPast : mayHaveLogs(tag, keys)));
   });
   const places = new Semaphore(CONCURRENT_LISTS);
-  const surveys = await Promise.all(
-    nodes.map((node) =>
-      places.run(() => surveyNode(node, { ...options, selection, here: sources.get(node.id) ?? [] }), signal)
-    ),
+  const surveys = await places.map(
+    nodes,
+    (node) => surveyNode(node, { ...options, selection, here: sources.get(node.id) ?? [] }),
+    signal,
   );
   return {
     logs: surveys.flatMap(({ logs }) => logs).sort((a, b) => a.createdMs - b.createdMs),

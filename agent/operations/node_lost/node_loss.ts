@@ -290,15 +290,13 @@ export class NodeLoss {
   async #replaceVoters({ outvoted, nodes }: LossPlan, { report, signal }: StepOptions): Promise<void> {
     const { registers } = this.#options;
     const changes = new Semaphore(MAX_AT_ONCE);
-    await Promise.all(outvoted.map(({ id, name, holder }) =>
-      changes.run(async () => {
-        await registers.force(registers.records.get(id)!, (current) => current);
-        if (nodes.some((node) => node.id === holder)) return;
-        report({
-          text: `volume "${name}" keeps its data, and no longer needs the lost nodes to agree on a failover`,
-        });
-      }, signal)
-    ));
+    await changes.map(outvoted, async ({ id, name, holder }) => {
+      await registers.force(registers.records.get(id)!, (current) => current);
+      if (nodes.some((node) => node.id === holder)) return;
+      report({
+        text: `volume "${name}" keeps its data, and no longer needs the lost nodes to agree on a failover`,
+      });
+    }, signal);
   }
 
   /** Removes the nodes that the operator has declared lost from the cluster's membership. */

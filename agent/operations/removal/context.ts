@@ -57,13 +57,11 @@ export async function exchangeRecords(
   );
   const calls = new Semaphore(MAX_CALLED);
   const refusals = new Map<string, string>();
-  await Promise.all(others.map(({ id }) =>
-    calls.run(async () => {
-      const { copyRefusal } = await network.client(SuccessorService, id).catchUp({}, { signal });
-      if (copyRefusal !== "") refusals.set(id, copyRefusal);
-      await Promise.all([recordSync.catchUpAll(id), states.catchUp(id)]);
-    }, signal)
-  ));
+  await calls.map(others, async ({ id }) => {
+    const { copyRefusal } = await network.client(SuccessorService, id).catchUp({}, { signal });
+    if (copyRefusal !== "") refusals.set(id, copyRefusal);
+    await Promise.all([recordSync.catchUpAll(id), states.catchUp(id)]);
+  }, signal);
   return refusals;
 }
 
