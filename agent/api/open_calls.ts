@@ -23,8 +23,7 @@ export class OpenCalls {
    */
   hold(name: string, isValid: () => boolean): OpenCall {
     const call = { isValid, access: new AbortController() };
-    const calls = this.#calls.get(name) ?? new Set();
-    this.#calls.set(name, calls.add(call));
+    const calls = this.#calls.getOrInsert(name, new Set()).add(call);
     this.#timer ??= setInterval(() => this.check(), RECHECK_MS);
     return {
       ended: call.access.signal,

@@ -44,8 +44,7 @@ export async function requiredImages({ core, schedules, apps }: Users): Promise<
     );
     for (const { service, hasFailed, ...template } of images) {
       const image = imageKey(template);
-      const latest = versions.get(service) ?? new Set();
-      versions.set(service, latest);
+      const latest = versions.getOrInsert(service, new Set());
       if (!hasFailed && latest.size < KEPT_VERSIONS) latest.add(image);
       history.add(image);
       if (isBuilt(template.imageRef)) history.add(imageKey({ ...template, imageDigest: "" }));

@@ -12,12 +12,7 @@ export interface VolumeProvider {
   /** Throws unless this node can provide these mounts. Creates nothing. */
   check(
     mounts: readonly ContainerMount[],
-    options?: Containment & {
-      application?: string;
-      job?: JobSpec;
-      volumeCopies?: number;
-      volumeMinCopies?: number;
-    },
+    options?: Containment & MountingWorkload,
   ): Promise<void>;
   /**
    * Filters `paths` down to the ones that exist on this node and that the application's workloads may mount.
@@ -29,15 +24,7 @@ export interface VolumeProvider {
   /** Prepares the mounts of a workload that is about to start, and creates missing volumes. */
   acquire(
     mounts: readonly ContainerMount[],
-    options?: {
-      volumeCopies?: number;
-      volumeMinCopies?: number;
-      application?: string;
-      job?: JobSpec;
-      takenFrom?: string;
-      isShared?: (name: string) => boolean;
-      signal?: AbortSignal;
-    },
+    options?: AcquireOptions,
   ): Promise<AcquiredMounts>;
   /**
    * Resolves once it is certain that no other node has newer data for the volumes among these mounts. Only
@@ -151,4 +138,26 @@ export interface VolumeUser {
   mayFailOver: boolean;
   /** Whether the workload has a process, even one in a suspended microVM. */
   isRunning: boolean;
+}
+
+/** The settings of a workload that affect its mounts. */
+export interface MountingWorkload {
+  /** The workload's application, whose allowed host directories it may mount. */
+  application?: string;
+  /** The workload's settings as a job. The volumes that it borrows keep their numbers of copies. */
+  job?: JobSpec;
+  /** The numbers of copies that the workload requests. */
+  volumeCopies?: number;
+  volumeMinCopies?: number;
+}
+
+export interface AcquireOptions extends MountingWorkload {
+  /**
+   * The source node, if the workload is moving to this node. Volumes copied from there can be used before the
+   * handover.
+   */
+  takenFrom?: string;
+  /** Returns whether another workload also uses a volume. Such volumes are kept after a failure. */
+  isShared?: (name: string) => boolean;
+  signal?: AbortSignal;
 }

@@ -304,10 +304,7 @@ export class CoreContext {
    * nodes that run the upstream Go implementation, and stock Serf agents.
    */
   get isMixed(): boolean {
-    for (const { kind, life } of this.table.nodes.values()) {
-      if (kind === "foreign" && life === "live") return true;
-    }
-    return false;
+    return this.table.nodes.values().some(({ kind, life }) => kind === "foreign" && life === "live");
   }
 
   /** Returns the rendezvous-hash ranking of all live nodes. */

@@ -98,8 +98,7 @@ export class Instances {
     if (address === undefined) return false;
     // If a node calls for the first time, and from the address that gossip lists for it, trust that it is not
     // a clone. This saves calling the node back to check.
-    const known = this.#known.get(nodeId) ?? (host === address.host ? { admitted: id } : {});
-    this.#known.set(nodeId, known);
+    const known = this.#known.getOrInsert(nodeId, host === address.host ? { admitted: id } : {});
     if (known.admitted === id) {
       // If it is time to check again that the caller is not a clone, do so in the background. The check calls
       // the node back, and can be slow if that fails. This way only the first check delays the node's calls.

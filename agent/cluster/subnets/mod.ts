@@ -64,8 +64,6 @@ export class Subnets {
   readonly #changing = new Mutex();
   /** The problems that the last check found, remembered so that each is reported only once. */
   #problems = new Set<string>();
-  /** Access to the rest of the cluster. Absent until {@linkcode follow} is called. */
-  #cluster?: SubnetCluster;
   /** Cached number of free subnets of this node's size. Cleared when the claims change. */
   #freeSubnets?: number;
   /** Whether the agent is about to restart with different subnets. */
@@ -217,7 +215,6 @@ export class Subnets {
    * until the result is disposed. Call it once the cluster records are up to date.
    */
   async follow(cluster: SubnetCluster): Promise<AsyncDisposable> {
-    this.#cluster = cluster;
     const { config: { subnetPool }, own: { cidr, former }, records, log } = this.#options;
     if (subnetPool !== undefined) {
       await records.putPool(subnetPool).catch(onFailure(log).error("cannot set the subnet pool"));

@@ -1,5 +1,6 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { proxySettingsOf } from "../../../runtime/lib/proxy_settings.ts";
+import { readInto } from "../../../runtime/lib/streams.ts";
 import { connectTcp } from "../../../runtime/lib/tcp.ts";
 import { isPrivateAddress } from "../../../runtime/access/private_address.ts";
 import { PLAIN_HTTP_PORT } from "../../proxy/mod.ts";
@@ -161,12 +162,7 @@ async function answers(
     const request = `GET ${path} HTTP/1.1\r\n${fields}\r\n`;
     await connection.write(new TextEncoder().encode(request));
     const buffer = new Uint8Array(MAX_RESPONSE_BYTES);
-    let length = 0;
-    while (length < buffer.length) {
-      const count = await connection.read(buffer.subarray(length));
-      if (count === null) break;
-      length += count;
-    }
+    const length = await readInto(connection, buffer);
     const text = new TextDecoder().decode(buffer.subarray(0, length));
     if (text === "") return undefined;
     const target = secureRedirectOf(text, name);

@@ -223,14 +223,6 @@ export class Fields {
     }
   }
 
-  /** Reports whether there is a field with this name, ignoring case. `name` must be in lower case. */
-  has(buffer: Uint8Array, name: string): boolean {
-    for (let i = 0; i < this.count; i++) {
-      if (equalsIgnoreCase(buffer, this.nameStart(i), this.nameEnd(i), name)) return true;
-    }
-    return false;
-  }
-
   /**
    * Marks the fields that are named in the Connection header as hop-by-hop, so that they are not forwarded. Fields for framing and
    * routing are exempt.

@@ -39,9 +39,7 @@ export class Balancer {
    * when the routes change.
    */
   load(id: string): Load {
-    let load = this.#loads.get(id);
-    if (load === undefined) this.#loads.set(id, load = { inFlight: 0, failures: 0, retryMs: 0 });
-    return load;
+    return this.#loads.getOrInsertComputed(id, () => ({ inFlight: 0, failures: 0, retryMs: 0 }));
   }
 
   /** Forgets the load balancer's counts of requests and failures for a workload. */

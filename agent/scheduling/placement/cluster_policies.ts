@@ -178,9 +178,7 @@ export class PolicyNodes {
     const byNode = new Map<string, PlacedWorkload[]>();
     for (const { nodeId, isLive, isSelf, workload } of core.list()) {
       if (!isLive || isSelf || hasEnded(workload)) continue;
-      const workloads = byNode.get(nodeId);
-      if (workloads === undefined) byNode.set(nodeId, [this.#placedOf(workload)]);
-      else workloads.push(this.#placedOf(workload));
+      byNode.getOrInsert(nodeId, []).push(this.#placedOf(workload));
     }
     const candidates = [selfCandidate()];
     for (const node of core.nodes()) {

@@ -154,8 +154,7 @@ export async function listBackups(
       const of = repository.slice(0, repository.lastIndexOf("@"));
       // Skip an orphaned backup repository, which no cluster record lists for this node and volume.
       if (!places.some((place) => place.nodeId === id && place.volume === of)) continue;
-      const times = listed.get(of) ?? new Map<bigint, string[]>();
-      listed.set(of, times);
+      const times = listed.getOrInsert(of, new Map());
       for (const { atMs } of backups) times.set(atMs, [...times.get(atMs) ?? [], name]);
     }
   }));

@@ -389,9 +389,7 @@ export class VolumeRepositories {
       this.#unreachable.delete(nodeId);
       return {};
     }
-    const unreachableSinceMs = this.#unreachable.get(nodeId) ?? this.#options.nowMs();
-    this.#unreachable.set(nodeId, unreachableSinceMs);
-    return { unreachableSinceMs };
+    return { unreachableSinceMs: this.#unreachable.getOrInsertComputed(nodeId, () => this.#options.nowMs()) };
   }
 
   #liveNodes(): ReadonlySet<string> {

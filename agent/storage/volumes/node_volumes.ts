@@ -19,9 +19,14 @@ import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import type { StoredVolume, VolumeCopy, VolumeFilter, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { previousName, setAsideFrom } from "../../../runtime/volumes/names.ts";
 import type { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
-import type { JobSpec } from "../../spec/mod.ts";
 import { ownMounts, volumeNames } from "../../spec/mounts.ts";
-import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloads/volume_provider.ts";
+import {
+  type AcquiredMounts,
+  type AcquireOptions,
+  type ListedVolume,
+  type MountingWorkload,
+  type VolumeProvider,
+} from "../../workloads/volume_provider.ts";
 import { MOUNT_AND_EMPTY } from "./managed_directory_volumes.ts";
 import { remove } from "./core/epochs.ts";
 import { boundPaths, type DirectorySharers } from "./directory_sharers.ts";
@@ -132,12 +137,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    */
   async check(
     mounts: readonly ContainerMount[],
-    { volumeCopies = 0, volumeMinCopies = 0, application, job, ...containment }: Containment & {
-      job?: JobSpec;
-      application?: string;
-      volumeCopies?: number;
-      volumeMinCopies?: number;
-    } = {},
+    { volumeCopies = 0, volumeMinCopies = 0, application, job, ...containment }:
+      & Containment
+      & MountingWorkload = {},
   ): Promise<void> {
     for (const name of volumeNames(mounts)) await this.#find(name);
     const options = { copies: volumeCopies, minCopies: volumeMinCopies };
@@ -168,25 +170,11 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   /**
    * Prepares the mounts of a workload that is about to start, and creates missing volumes. Throws the errors
    * of {@linkcode check} and {@linkcode requireCurrent}.
-   *
-   * - `takenFrom`: the source node, if the workload is moving to this node. Volumes copied from there can be
-   *   used before the handover.
-   * - `volumeCopies`, `volumeMinCopies`: the numbers of copies that the workload requests.
-   * - `application`: the workload's application, whose allowed host directories it may mount.
-   * - `job`: the workload's settings as a job. The volumes that it borrows keep their numbers of copies.
-   * - `isShared`: returns whether another workload also uses a volume. Such volumes are kept after a failure.
    */
   async acquire(
     mounts: readonly ContainerMount[],
-    { takenFrom, isShared = () => false, volumeCopies = 0, volumeMinCopies = 0, application, job, signal }: {
-      job?: JobSpec;
-      application?: string;
-      volumeCopies?: number;
-      volumeMinCopies?: number;
-      takenFrom?: string;
-      isShared?: (name: string) => boolean;
-      signal?: AbortSignal;
-    } = {},
+    { takenFrom, isShared = () => false, volumeCopies = 0, volumeMinCopies = 0, application, job, signal }:
+      AcquireOptions = {},
   ): Promise<AcquiredMounts> {
     const { store, nowMs, log } = this.#options;
     const copies = this.copies;

@@ -2,6 +2,7 @@ import {
   canonicalBytes,
   canonicalJson,
   type CanonicalValue,
+  isObject,
   parseCanonical,
 } from "../../../runtime/lib/json.ts";
 import {
@@ -167,8 +168,6 @@ function readObject(bytes: Uint8Array): { value: Record<string, CanonicalValue> 
   const parsed = parseCanonical(text);
   if ("reason" in parsed) return parsed;
   const { value } = parsed;
-  if (typeof value !== "object" || value === null || Array.isArray(value)) {
-    return { reason: "it is not an object" };
-  }
+  if (!isObject(value)) return { reason: "it is not an object" };
   return { value: value as Record<string, CanonicalValue> };
 }

@@ -86,11 +86,6 @@ export class PinnedPeers {
     return { accepted: true, change: pin === undefined ? "new" : "rotated" };
   }
 
-  /** Unpins the key of a peer. The next valid key that the peer presents is pinned instead. Returns false if no key was pinned. */
-  forget(nodeId: string): boolean {
-    return this.#pins.delete(nodeId);
-  }
-
   /** Returns all pinned keys in the JSON format of {@linkcode PinnedPeers.load}, least recently seen first. */
   dump(): Record<string, string | number>[] {
     return [...this.#pins.values()].map((pin) => ({

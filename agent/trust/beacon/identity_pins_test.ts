@@ -63,5 +63,4 @@ Deno.test("a full pin table evicts the least recently seen peer without rotation
   assert.equal(pins.size, 2);
   assert.equal(pins.get(plain.nodeId), undefined);
   assert.notEqual(pins.get(rotated.nodeId), undefined);
-  assert(pins.forget(rotated.nodeId));
 });

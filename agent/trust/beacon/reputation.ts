@@ -1,38 +1,28 @@
 /** Observed event that improves or worsens the reputation of another node. */
-export type ReputationEvent =
-  | "probe-answered"
-  | "probe-failed"
+export type ReputationEvent = keyof typeof EVENT_WEIGHTS;
+
+/** Weight of each event in a node's reputation: `good` improves it, `bad` worsens it. */
+export const EVENT_WEIGHTS = {
+  "probe-answered": { good: 0.05 },
+  "probe-failed": { bad: 0.25 },
   /** The node started a workload as requested. */
-  | "spawn-kept"
+  "spawn-kept": { good: 1 },
   /** The node offered to start a workload, but failed to start it. */
-  | "spawn-broken"
-  | "proof-valid"
+  "spawn-broken": { bad: 2 },
+  "proof-valid": { good: 0.5 },
   /** A proof of resource use in the node's signed state is invalid. */
-  | "proof-invalid"
+  "proof-invalid": { bad: 200 },
   /**
    * An invalid log of resource use proofs was received from the node's address. This harms the node's
    * reputation less than `proof-invalid`, because an impostor could have sent the log.
    */
-  | "log-invalid"
-  | "attested"
-  /** A state with an invalid signature was received from the node's address. An impostor could have sent it. */
-  | "state-forged"
-  /** The node signed two contradicting statements. */
-  | "contradiction";
-
-/** Weight of each event in a node's reputation: `good` improves it, `bad` worsens it. */
-export const EVENT_WEIGHTS: Readonly<Record<ReputationEvent, { good: number } | { bad: number }>> = {
-  "probe-answered": { good: 0.05 },
-  "probe-failed": { bad: 0.25 },
-  "spawn-kept": { good: 1 },
-  "spawn-broken": { bad: 2 },
-  "proof-valid": { good: 0.5 },
-  "proof-invalid": { bad: 200 },
-  attested: { good: 0.5 },
   "log-invalid": { bad: 10 },
+  "attested": { good: 0.5 },
+  /** A state with an invalid signature was received from the node's address. An impostor could have sent it. */
   "state-forged": { bad: 10 },
-  contradiction: { bad: 200 },
-};
+  /** The node signed two contradicting statements. */
+  "contradiction": { bad: 200 },
+} as const;
 
 /**
  * Weight of a node's initial reputation, compared with the weights of observed events in {@linkcode

@@ -45,10 +45,8 @@ export function policyId(file: PolicyFile): string {
 
 /** Returns warnings about valid but probably unintended rules. */
 export function policyNotes(file: PolicyFile): string[] {
-  const notes: string[] = [];
-  for (const key of ZERO_IS_NONE) {
-    if (file.rules?.[key] === 0) notes.push(`rules.${key} is 0, which means no limit`);
-  }
+  const notes = ZERO_IS_NONE.filter((key) => file.rules?.[key] === 0)
+    .map((key) => `rules.${key} is 0, which means no limit`);
   if (file.mode === "permissive" && file.network !== undefined) {
     notes.push("network is not enforced: the policy is permissive");
   }

@@ -28,8 +28,7 @@ export function tighten(cluster: Policy, spawn: Policy): Policy {
       advisory: enforcing.advisory === undefined ? permissive : tighten(enforcing.advisory, permissive),
     };
   }
-  const [a, b] = [cluster.advisory, spawn.advisory];
-  const advisory = a === undefined ? b : b === undefined ? a : tighten(a, b);
+  const advisory = combine(cluster.advisory, spawn.advisory, tighten);
   const network = tightenNetwork(cluster.network, spawn.network);
   return {
     ...named(cluster, spawn),
@@ -52,15 +51,11 @@ export function tightenNetwork(
   b: NetworkRules | undefined,
 ): NetworkRules | undefined {
   if (a === undefined || b === undefined) return a ?? b;
-  const egress = a.egress === undefined || b.egress === undefined
-    ? a.egress ?? b.egress
-    : intersectEgress(a.egress, b.egress);
+  const egress = combine(a.egress, b.egress, intersectEgress);
   const egressIpv6 = a.egress === undefined || b.egress === undefined
     ? a.egressIpv6 ?? b.egressIpv6
     : intersectEgress(a.egressIpv6 ?? [], b.egressIpv6 ?? []);
-  const ingressPorts = a.ingressPorts === undefined || b.ingressPorts === undefined
-    ? a.ingressPorts ?? b.ingressPorts
-    : intersectPorts(a.ingressPorts, b.ingressPorts);
+  const ingressPorts = combine(a.ingressPorts, b.ingressPorts, intersectPorts);
   return {
     ...(egress !== undefined && { egress }),
     ...(egressIpv6?.length && { egressIpv6 }),
@@ -84,12 +79,12 @@ function failure(cluster: Policy, spawn: Policy): Policy["onFailure"] {
 function tightenRules(a: NodeRules, b: NodeRules): NodeRules {
   return withPreferences({
     ...defined({
-      maxLatencyMs: least(a.maxLatencyMs, b.maxLatencyMs),
-      maxPricePerGb: least(a.maxPricePerGb, b.maxPricePerGb),
-      minReputationScore: most(a.minReputationScore, b.minReputationScore),
-      maxQueueDepth: least(a.maxQueueDepth, b.maxQueueDepth),
-      maxPacketLoss: least(a.maxPacketLoss, b.maxPacketLoss),
-      maxJitterMs: least(a.maxJitterMs, b.maxJitterMs),
+      maxLatencyMs: combine(a.maxLatencyMs, b.maxLatencyMs, Math.min),
+      maxPricePerGb: combine(a.maxPricePerGb, b.maxPricePerGb, Math.min),
+      minReputationScore: combine(a.minReputationScore, b.minReputationScore, Math.max),
+      maxQueueDepth: combine(a.maxQueueDepth, b.maxQueueDepth, Math.min),
+      maxPacketLoss: combine(a.maxPacketLoss, b.maxPacketLoss, Math.min),
+      maxJitterMs: combine(a.maxJitterMs, b.maxJitterMs, Math.min),
     }),
     requiredCapabilities: [...new Set([...a.requiredCapabilities, ...b.requiredCapabilities])],
     preferLowLatency: a.preferLowLatency,
@@ -123,10 +118,10 @@ function withPreferences(rules: NodeRules, other: NodeRules): NodeRules {
 function tightenPermissions(a: Permissions, b: Permissions): Permissions {
   return {
     ...defined({
-      maxCores: least(a.maxCores, b.maxCores),
-      maxMemoryMib: least(a.maxMemoryMib, b.maxMemoryMib),
-      maxEnv: least(a.maxEnv, b.maxEnv),
-      maxPorts: least(a.maxPorts, b.maxPorts),
+      maxCores: combine(a.maxCores, b.maxCores, Math.min),
+      maxMemoryMib: combine(a.maxMemoryMib, b.maxMemoryMib, Math.min),
+      maxEnv: combine(a.maxEnv, b.maxEnv, Math.min),
+      maxPorts: combine(a.maxPorts, b.maxPorts, Math.min),
     }),
     allowedImages: [...a.allowedImages, ...b.allowedImages],
     deniedImages: [...a.deniedImages, ...b.deniedImages],
@@ -168,17 +163,12 @@ function intersectRule(a: EgressRule, b: EgressRule): EgressRule | undefined {
   if (cidr === undefined) return undefined;
   if (a.protocol !== b.protocol && a.protocol !== "any" && b.protocol !== "any") return undefined;
   const protocol = a.protocol === "any" ? b.protocol : a.protocol;
-  const ports = a.ports === undefined || b.ports === undefined
-    ? a.ports ?? b.ports
-    : intersectPorts(a.ports, b.ports);
+  const ports = combine(a.ports, b.ports, intersectPorts);
   if (ports?.length === 0) return undefined;
   return { cidr, protocol, ...(ports !== undefined && { ports }) };
 }
 
-function least(a: number | undefined, b: number | undefined): number | undefined {
-  return a === undefined || b === undefined ? a ?? b : Math.min(a, b);
-}
-
-function most(a: number | undefined, b: number | undefined): number | undefined {
-  return a === undefined || b === undefined ? a ?? b : Math.max(a, b);
+/** Combines the values of two policies. If only one policy has a value, that value applies. */
+function combine<T>(a: T | undefined, b: T | undefined, both: (a: T, b: T) => T): T | undefined {
+  return a === undefined || b === undefined ? a ?? b : both(a, b);
 }

@@ -1,21 +1,24 @@
 import type { ContainerMetrics } from "../../../runtime/engine.ts";
-import type { CanonicalValue } from "../../../runtime/lib/json.ts";
+import { type CanonicalValue, isObject } from "../../../runtime/lib/json.ts";
 import { VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 
 /** Event that a proof records. */
-export type ProofKind =
+export type ProofKind = typeof KINDS[number];
+
+const KINDS = [
   /** A run of the workload started. */
-  | "start"
+  "start",
   /** A periodic measurement of the workload's resource use while it runs. */
-  | "interval"
+  "interval",
   /** The agent restarted and found the workload running. */
-  | "resume"
+  "resume",
   /** A run of the workload ended; the workload may be restarted. */
-  | "exit"
+  "exit",
   /** The workload was stopped. */
-  | "stop"
+  "stop",
   /** The workload disappeared, and its exit was not observed, for example because the agent was down. */
-  | "gone";
+  "gone",
+] as const;
 
 /**
  * Content of a proof, a workload's signed report of resource use. It is a flat object of integers and
@@ -139,14 +142,7 @@ const COUNT_FIELDS = [
 ] as const;
 const TEXT_FIELDS = ["workload", "node", "image", "image_digest", "hypervisor_type"] as const;
 const HASH_FIELDS = ["prev", "spec_hash"] as const;
-const KINDS: readonly string[] = [
-  "start",
-  "interval",
-  "resume",
-  "exit",
-  "stop",
-  "gone",
-] satisfies ProofKind[];
+
 const BODY_FIELDS = [...COUNT_FIELDS, ...TEXT_FIELDS, ...HASH_FIELDS, "v", "kind", "measured"].sort().join();
 const CHECKPOINT_COUNTS = ["from_seq", "to_seq", "at_ms"] as const;
 const CHECKPOINT_FIELDS = [
@@ -174,15 +170,13 @@ const MAX_EXIT_CODE = 0xffff_ffff;
 export function parseBody(
   value: CanonicalValue,
 ): { body: ProofBody } | { checkpoint: CheckpointBody } | { reason: string } {
-  if (typeof value !== "object" || value === null || Array.isArray(value)) {
-    return { reason: "it is not an object" };
-  }
+  if (!isObject(value)) return { reason: "it is not an object" };
   const fields = value as Record<string, CanonicalValue>;
   if (fields.v !== 1) return { reason: "it has an unknown version" };
   if (fields.kind === "checkpoint") return parseCheckpoint(fields);
   const { exit_code, ...rest } = fields;
   if (Object.keys(rest).sort().join() !== BODY_FIELDS) return { reason: "it has missing or unknown fields" };
-  if (!KINDS.includes(fields.kind as string)) return { reason: "it is of an unknown kind" };
+  if (!KINDS.includes(fields.kind as ProofKind)) return { reason: "it is of an unknown kind" };
   if (!["live", "last", "none"].includes(fields.measured as string)) {
     return { reason: "measured has an unknown value" };
   }
@@ -225,7 +219,8 @@ function wrongField(
   return names.find((name) => !isRight(fields[name]));
 }
 
-function isCount(value: CanonicalValue): value is number {
+/** Reports whether a value is a safe integer that is not negative. */
+export function isCount(value: unknown): value is number {
   return Number.isSafeInteger(value) && (value as number) >= 0;
 }
 
@@ -298,7 +293,7 @@ export function nextBody(run: RunInfo, moment: Moment, tail?: ProofTail): ProofB
   const spawned = previous?.kind === "stop" ? undefined : previous;
   const before = previous?.generation === run.generation ? previous : undefined;
   const metrics = moment.metrics?.pid === run.pid || run.pid === 0 ? moment.metrics : undefined;
-  const grown = (field: GrowingField, value: number | undefined) =>
+  const grown = (field: typeof MONOTONIC_IN_RUN[number], value: number | undefined) =>
     Math.max(before?.[field] ?? 0, value ?? 0);
   const memoryBytes = metrics?.memoryBytes ?? 0;
   const code = exitCode ?? metrics?.exitCode;
@@ -342,15 +337,6 @@ export function nextBody(run: RunInfo, moment: Moment, tail?: ProofTail): ProofB
 export function runtimeOf(hypervisorType: string): string {
   return hypervisorType.startsWith(`${VM_RUNTIME}/`) ? VM_RUNTIME : hypervisorType;
 }
-
-type GrowingField =
-  | "cpu_us"
-  | "cpu_user_us"
-  | "cpu_kernel_us"
-  | "memory_peak_bytes"
-  | "io_read_bytes"
-  | "io_write_bytes"
-  | "oom_kills";
 
 /**
  * Returns how long a workload has run since its last start, in milliseconds. While the process runs, this is

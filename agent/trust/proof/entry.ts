@@ -6,7 +6,7 @@ import {
   SIGNATURE_BYTES,
   verify,
 } from "../beacon/identity.ts";
-import { canonicalJson, type CanonicalValue, parseCanonical } from "../../../runtime/lib/json.ts";
+import { canonicalJson, type CanonicalValue, isObject, parseCanonical } from "../../../runtime/lib/json.ts";
 import { type CheckpointBody, parseBody, type ProofBody } from "./body.ts";
 
 /** Maximum length of a line in a proof log, bytes. The first line also contains the spawn request. */
@@ -124,9 +124,7 @@ function readShape(line: string): Shape | { reason: string } {
   const read = parseCanonical(line);
   if ("reason" in read) return read;
   const { value } = read;
-  if (typeof value !== "object" || value === null || Array.isArray(value)) {
-    return { reason: "it is not an object" };
-  }
+  if (!isObject(value)) return { reason: "it is not an object" };
   const fields = value as Record<string, CanonicalValue>;
   const names = Object.keys(fields).join();
   if (names !== "body,hash,key,signature" && names !== "body,hash,key,signature,spec") {

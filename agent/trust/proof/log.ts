@@ -183,7 +183,6 @@ export class ProofLog {
   readonly #limit: number;
   #size = 0;
   #tail?: ProofTail;
-  #signature = "";
 
   private constructor(path: string, limit: number) {
     this.path = path;
@@ -206,11 +205,6 @@ export class ProofLog {
   /** The newest proof in the log, with the proof's hash. */
   get tail(): ProofTail | undefined {
     return this.#tail;
-  }
-
-  /** The newest proof in the log, with the proof's hash and signature. */
-  get newest(): Omit<ProofEntry, "spec" | "key"> | undefined {
-    return this.#tail && { ...this.#tail, signature: this.#signature };
   }
 
   /** Size of the file in bytes. */
@@ -242,7 +236,6 @@ export class ProofLog {
     }
     this.#size += line.length;
     this.#tail = { body: entry.body, hash: entry.hash };
-    this.#signature = entry.signature;
   }
 
   /** Returns all complete lines of the proof log file. */
@@ -296,7 +289,6 @@ export class ProofLog {
       const entry = isLast ? peekLine(decode(bytes.subarray(start, end))) : undefined;
       if (entry !== undefined && entry.body.kind !== "checkpoint") {
         this.#tail = { body: entry.body, hash: entry.hash };
-        this.#signature = entry.signature;
         break;
       }
       // Remove the proof log's last line. It is incomplete or invalid, or it is a checkpoint (a summary of

@@ -46,8 +46,7 @@ export async function exportUsage(
   const { period, gaps } = await usage.read(query, {
     ...reader,
     onRecords({ identity, records }) {
-      const lines = linesByIdentity.get(identity) ?? [];
-      linesByIdentity.set(identity, lines);
+      const lines = linesByIdentity.getOrInsert(identity, []);
       for (const { line } of records) {
         lines.push(line);
         bytes += line.length + 1;

@@ -135,10 +135,8 @@ export class Ledger {
     const wanted = { name, owned_since_ms: ownedSinceMs };
     const fits = day.size < MAX_NAMES_PER_DAY || day.has(keyOf(wanted));
     const owner = fits ? wanted : { name: OTHER_NAMES, owned_since_ms: 0 };
-    const body = day.get(keyOf(owner)) ??
-      emptyUsage({ node: this.#nodeId, ...owner, day_ms: dayMs, prev_day_ms: 0 });
-    day.set(keyOf(owner), body);
-    return body;
+    const empty = () => emptyUsage({ node: this.#nodeId, ...owner, day_ms: dayMs, prev_day_ms: 0 });
+    return day.getOrInsertComputed(keyOf(owner), empty);
   }
 
   #day(dayMs: number): Map<string, UsageBody> {

@@ -6,6 +6,7 @@
 
 import { canonicalJson, type CanonicalValue, parseCanonical } from "../../../runtime/lib/json.ts";
 import { fromBase64, type NodeIdentity, PUBLIC_KEY_BYTES, SIGNATURE_BYTES } from "../beacon/identity.ts";
+import { isCount } from "../proof/body.ts";
 import { hashOf, isSigned, signBody } from "../proof/entry.ts";
 
 export const HOUR_MS = 3_600_000;
@@ -122,10 +123,6 @@ function hasFields(value: unknown, fields: string): boolean {
 
 function isHours(value: unknown): boolean {
   return Array.isArray(value) && value.length === HOURS_PER_DAY && value.every(isCount);
-}
-
-function isCount(value: unknown): boolean {
-  return Number.isSafeInteger(value) && (value as number) >= 0;
 }
 
 function isText(value: unknown): boolean {

@@ -39,8 +39,7 @@ export class UsageTotals {
     }
     for (const { id, kib } of body.volumes) {
       const key = `${body.day_ms} ${id}`;
-      const counted = total.volumes.get(key) ?? emptyHours();
-      total.volumes.set(key, counted);
+      const counted = total.volumes.getOrInsertComputed(key, emptyHours);
       for (let hour = from; hour < to; hour++) {
         total.volumeKibHours += Math.max(0, kib[hour] - counted[hour]);
         counted[hour] = Math.max(counted[hour], kib[hour]);
@@ -71,14 +70,12 @@ export class UsageTotals {
     // A change of owner before the period does not divide the period's totals.
     const ownedSinceMs = owned_since_ms > this.#period.sinceMs ? owned_since_ms : 0;
     const key = `${ownedSinceMs} ${name}`;
-    const total = this.#totals.get(key) ?? {
+    return this.#totals.getOrInsertComputed(key, () => ({
       ...Object.fromEntries(FIGURES.map((figure) => [figure, 0])) as Record<Figure, number>,
       name,
       ownedSinceMs,
       volumeKibHours: 0,
       volumes: new Map(),
-    };
-    this.#totals.set(key, total);
-    return total;
+    }));
   }
 }

@@ -130,10 +130,8 @@ export class UpstreamStates {
   }
 
   #isOurs(name: string): boolean {
-    for (const { kind, member } of this.#context.table.nodes.values()) {
-      if (kind === "hypercore" && member.name === name) return true;
-    }
-    return false;
+    const nodes = this.#context.table.nodes.values();
+    return nodes.some(({ kind, member }) => kind === "hypercore" && member.name === name);
   }
 }
 

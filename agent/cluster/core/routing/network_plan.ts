@@ -9,7 +9,7 @@ export type { MemberInstance, NetworkMember };
 
 type PlannedMember = Omit<NetworkMember, "role">;
 
-interface NetworkPlanOptions {
+export interface NetworkPlanOptions {
   selfId: string;
   instances: InstanceIndex;
   serving: Serving;

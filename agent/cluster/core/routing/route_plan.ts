@@ -3,17 +3,10 @@ import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/
 import { publishedDomains } from "../../../spec/domain.ts";
 import { overlap, parsePublished, type PublishedMapping } from "../../../spec/ports.ts";
 import { httpPortsOf, isPrivatePort } from "../../../spec/routing.ts";
+import { type NetworkPlanOptions } from "./network_plan.ts";
 import type { ServedPort } from "./route_set.ts";
-import {
-  type Instance,
-  type InstanceIndex,
-  isHealthy,
-  isPastStart,
-  isRoutable,
-  isServing,
-} from "../instances.ts";
-import { type PlannedReplica, planServices, type ServicePlan, type Serving } from "./service_plan.ts";
-import type { UnavailabilityView } from "./temporary_unavailability.ts";
+import { type Instance, isHealthy, isPastStart, isRoutable, isServing } from "../instances.ts";
+import { type PlannedReplica, planServices, type ServicePlan } from "./service_plan.ts";
 
 /** Target of requests: the container on this node, or another node that runs the workload. */
 export type RouteTarget = { kind: "local" } | { kind: "node"; nodeId: string };
@@ -117,11 +110,7 @@ export interface PlannedGroup extends ServicePlan {
 const LOCAL: RouteTarget = { kind: "local" };
 const NOTHING: Plan = { routes: [], outages: [], published: [] };
 
-interface RoutePlanOptions {
-  selfId: string;
-  instances: InstanceIndex;
-  serving: Serving;
-  unavailability?: UnavailabilityView;
+interface RoutePlanOptions extends NetworkPlanOptions {
   /**
    * Returns the instance of a workload that still receives requests although the agent on its node is
    * down, if there is one.
