@@ -1,6 +1,7 @@
 import { statfs } from "node:fs/promises";
 import { dirname } from "node:path";
 import type { DiskAmount } from "../kernel/disk_level.ts";
+import { Semaphore } from "../lib/locks.ts";
 import type { ForeignFile } from "../trees/foreign_trees.ts";
 import { allDone } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
@@ -18,6 +19,8 @@ const LOOP_MAJOR = 7;
  * factor.
  */
 const SPARSE_RATIO = 1.1;
+/** Maximum number of directories that {@linkcode volumeSizes} examines at once. */
+export const MAX_CONCURRENT_STATS = 16;
 
 /**
  * Returns the disk usage of a volume's data directory in bytes, or 0 if it does not exist. Visits each file,
@@ -35,12 +38,14 @@ export async function volumeSizes(
   const sizes = new Map<string, number>();
   const plain: string[] = [];
   const devices = await devicesOf(paths, signal);
-  await allDone(paths.map(async (path) => {
+  const examine = async (path: string) => {
     const device = devices.get(path) ?? (await Deno.stat(path).catch(ignoreMissing))?.dev;
     const image = device !== undefined && isLoopDevice(device) ? await imageUsage(path) : undefined;
     if (device === undefined || image !== undefined) sizes.set(path, image?.bytes ?? 0);
     else plain.push(path);
-  }));
+  };
+  const stats = new Semaphore(MAX_CONCURRENT_STATS);
+  await allDone(paths.map((path) => stats.run(() => examine(path), signal)));
   const measured = await directorySizes(plain, signal);
   for (const path of plain) sizes.set(path, measured.get(path) ?? await volumeSize(path, signal));
   return sizes;

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { directorySizes } from "./directory_sizes.ts";
-import { treeUsage, volumeSize, volumeSizes } from "./file_tools.ts";
+import { MAX_CONCURRENT_STATS, treeUsage, volumeSize, volumeSizes } from "./file_tools.ts";
 
 const MIB = 1 << 20;
 
@@ -56,4 +56,19 @@ Deno.test("more directories than fit one process keep their sizes, and a vanishe
 
   await Deno.remove(paths[500]);
   assert.deepEqual([...(await directorySizes(paths)).keys()], paths.slice(0, 500));
+});
+
+Deno.test("only a few of the directories that find has missed are examined at once", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir));
+  const paths = Array.from({ length: 10 * MAX_CONCURRENT_STATS }, (_, index) => `${dir}/${index}`);
+  const stat = stack.adopt(Deno.stat, (stat) => void (Deno.stat = stat));
+  let [running, most] = [0, 0];
+  Deno.stat = (path) => {
+    most = Math.max(most, ++running);
+    return stat(path).finally(() => running--);
+  };
+
+  assert.deepEqual(await volumeSizes(paths), new Map(paths.map((path) => [path, 0])));
+  assert.equal(most, MAX_CONCURRENT_STATS);
 });
