@@ -47,6 +47,22 @@ interface Mark {
   sinceMs: number;
 }
 
+interface OwnRankOptions {
+  selfId: string;
+  startedMs: number;
+  /** Current monotonic time, in milliseconds. */
+  nowMs: number;
+  isJoining: boolean;
+  /**
+   * Returns whether some member has not been heard from, and may be running workload instances that no live
+   * node knows about.
+   */
+  awaitsMembers: () => boolean;
+  /** Reports whether all other members were revoked. */
+  isOnlyMember?: () => boolean;
+  instances: Pick<InstanceIndex, "other" | "live">;
+}
+
 /**
  * Determines the rank that this node publishes for itself and its instances. If a workload has several
  * instances, the instance with the highest rank survives.
@@ -57,13 +73,9 @@ interface Mark {
  * because those members may be running replacements of the local instances.
  */
 export class OwnRank {
-  readonly #startedMs: number;
-  readonly #selfId: string;
-  readonly #isOnlyMember: () => boolean;
-  readonly #awaitsMembers: () => boolean;
+  readonly #options: OwnRankOptions;
   /** Time until which this node, after startup, may wait for members that have not been heard from. */
   #lateUntilMs: number;
-  readonly #instances: Pick<InstanceIndex, "other" | "live">;
   /**
    * Ranks of individual instances on this node, by workload id. A rank decides which instance survives if a
    * workload runs on several nodes. These override the rank of the node.
@@ -93,26 +105,8 @@ export class OwnRank {
    * `startedMs` is the start time of the agent, in milliseconds since the Unix epoch. `isJoining` means that
    * other members may have rescheduled this node's workloads while the agent was down.
    */
-  constructor(options: {
-    selfId: string;
-    startedMs: number;
-    /** Current monotonic time, in milliseconds. */
-    nowMs: number;
-    isJoining: boolean;
-    /**
-     * Returns whether some member has not been heard from, and may be running workload instances that no live
-     * node knows about.
-     */
-    awaitsMembers: () => boolean;
-    /** Reports whether all other members were revoked. */
-    isOnlyMember?: () => boolean;
-    instances: Pick<InstanceIndex, "other" | "live">;
-  }) {
-    this.#startedMs = options.startedMs;
-    this.#selfId = options.selfId;
-    this.#isOnlyMember = options.isOnlyMember ?? (() => false);
-    this.#instances = options.instances;
-    this.#awaitsMembers = options.awaitsMembers;
+  constructor(options: OwnRankOptions) {
+    this.#options = options;
     this.#lateUntilMs = options.isJoining ? options.nowMs + LATE_MEMBER_MS : -Infinity;
     this.#isAlone = this.#isMinority = options.isJoining;
   }
@@ -139,7 +133,7 @@ export class OwnRank {
   /** Handles a change of the members. Returns whether this node has `lost` or `regained` its majority; undefined if neither. */
   counted(count: Headcount, nowMs: number): "lost" | "regained" | undefined {
     const wasMinority = this.#isMinority;
-    this.#isAlone &&= count.known === 1 && !this.#isOnlyMember();
+    this.#isAlone &&= count.known === 1 && !this.#options.isOnlyMember?.();
     this.#isMinority = this.#isAlone || !isMajority(count);
     if (this.#isMinority === wasMinority) return undefined;
     if (!this.#isMinority) {
@@ -168,7 +162,7 @@ export class OwnRank {
       const { id } = workload;
       ids.add(id);
       if (this.#replacedMs.has(id)) continue;
-      const other = isFirst ? undefined : this.#instances.other(id, this.#selfId);
+      const other = isFirst ? undefined : this.#options.instances.other(id, this.#options.selfId);
       this.#replacedMs.set(id, other?.isLive === false ? nowMs : undefined);
       const rank = isFirst ? this.#found(workload) : this.#placed(other);
       if (rank !== Rank.UNSPECIFIED) this.#mark(id, rank, nowMs);
@@ -191,7 +185,7 @@ export class OwnRank {
     if (nowMs < this.nextMs()) return false;
     this.#retryMs = nowMs + SETTLE_RETRY_MS;
     const before = this.#marks.size;
-    if (this.isSteady(nowMs) && nowMs < this.#lateUntilMs && !this.#awaitsMembers()) {
+    if (this.isSteady(nowMs) && nowMs < this.#lateUntilMs && !this.#options.awaitsMembers()) {
       this.#lateUntilMs = -Infinity;
     }
     const isSteady = this.isSteady(nowMs) && nowMs >= this.#lateUntilMs;
@@ -224,7 +218,7 @@ export class OwnRank {
    * decides which instance survives if the workload also runs elsewhere.
    */
   #found(workload: WorkloadState): Rank {
-    const ranOn = isRunning(workload) && Number(workload.startedAtMs) < this.#startedMs;
+    const ranOn = isRunning(workload) && Number(workload.startedAtMs) < this.#options.startedMs;
     return ranOn || this.rank === Rank.MAJORITY ? Rank.UNSPECIFIED : Rank.RESUMED;
   }
 
@@ -243,7 +237,7 @@ export class OwnRank {
 
   /** Returns whether another live node also has an instance of a workload. */
   #hasRival(id: string): boolean {
-    return this.#instances.live(id).some(({ nodeId }) => nodeId !== this.#selfId);
+    return this.#options.instances.live(id).some(({ nodeId }) => nodeId !== this.#options.selfId);
   }
 
   #mark(id: string, rank: Rank, sinceMs: number): void {

@@ -1,5 +1,6 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, syncFile, writeAtomically } from "../../../runtime/lib/files.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 
 /** How long new lines are buffered before they are written, in milliseconds. */
@@ -31,7 +32,7 @@ export class LineFile implements AsyncDisposable {
   readonly #options: LineFileOptions;
   #unwritten: string[] = [];
   #timer: ReturnType<typeof setTimeout> | undefined;
-  #last: Promise<unknown> = Promise.resolve();
+  readonly #turns = new Semaphore(1);
   /** Whether the file is known to end with a complete line. */
   #isClean = false;
   #hasFailed = false;
@@ -43,7 +44,7 @@ export class LineFile implements AsyncDisposable {
 
   append(line: string): void {
     if (this.#unwritten.length < MAX_UNWRITTEN_LINES) this.#unwritten.push(line);
-    this.#timer ??= setTimeout(() => void this.#inTurn(() => this.#flush()), BATCH_MS);
+    this.#timer ??= setTimeout(() => void this.#turns.run(() => this.#flush()), BATCH_MS);
   }
 
   /**
@@ -51,7 +52,7 @@ export class LineFile implements AsyncDisposable {
    * that are not written yet. Skips damaged lines.
    */
   read(isWanted: Filter = () => true): Promise<object[]> {
-    return this.#inTurn(
+    return this.#turns.run(
       async () => [...await this.#read(isWanted), ...this.#unwritten.flatMap(parse).filter(isWanted)],
     );
   }
@@ -65,7 +66,7 @@ export class LineFile implements AsyncDisposable {
       for await (const lines of batches) yield encode(lines.filter((line) => parse(line).some(isKept)));
       yield encode(added());
     };
-    return this.#inTurn(async () => {
+    return this.#turns.run(async () => {
       await this.#flush();
       await this.#replace(ReadableStream.from(kept(this.#batches())));
       await this.#shrinkIfFull();
@@ -73,16 +74,10 @@ export class LineFile implements AsyncDisposable {
   }
 
   [Symbol.asyncDispose](): Promise<void> {
-    return this.#inTurn(async () => {
+    return this.#turns.run(async () => {
       await this.#flush();
       await syncFile(this.#path).catch(ignoreMissing).catch((error) => this.#warn(error));
     });
-  }
-
-  #inTurn<T>(work: () => Promise<T>): Promise<T> {
-    const result = this.#last.then(work);
-    this.#last = result.catch(() => {}); // Ignore the error here, so that later work still runs. The caller gets the error through `result`.
-    return result;
   }
 
   /**

@@ -1,6 +1,7 @@
 import { writeAtomically } from "../../../runtime/lib/files.ts";
 import { canonicalBytes, canonicalJson, isObject, parseCanonical } from "../../../runtime/lib/json.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
 import type { IdentityProver } from "../../cluster/peer/handshake/transcript.ts";
 import {
   fromBase64,
@@ -20,8 +21,11 @@ export class PinnedIdentities implements AsyncDisposable {
   readonly #dataDir: string;
   readonly #pins: PinnedPeers;
   readonly #log: Log;
-  #isUnsaved = false;
-  #saving: Promise<void> | undefined;
+  readonly #saves = new SharedRuns(() =>
+    savePins(this.#dataDir, this.#pins).catch((error) =>
+      this.#log.error("cannot store the keys of peers", { error: String(error) })
+    )
+  );
 
   private constructor(
     dataDir: string,
@@ -34,7 +38,7 @@ export class PinnedIdentities implements AsyncDisposable {
       pins: own.pins,
       requireSigned: own.requireSigned,
       nowMs: Date.now,
-      onPinned: () => this.#save(),
+      onPinned: () => void this.#saves.run(),
     });
   }
 
@@ -53,7 +57,7 @@ export class PinnedIdentities implements AsyncDisposable {
       identity,
       pins: this.#pins,
       nowMs: Date.now,
-      onPinned: () => this.#save(),
+      onPinned: () => void this.#saves.run(),
     });
   }
 
@@ -62,31 +66,9 @@ export class PinnedIdentities implements AsyncDisposable {
     return this.#pins.get(nodeId)?.publicKey;
   }
 
-  /** Ids of all peers whose key is pinned. */
-  get nodeIds(): string[] {
-    return this.#pins.dump().map(({ node_id }) => String(node_id));
-  }
-
   /** Waits until pending changes of the pinned keys are saved. */
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.#saving;
-  }
-
-  #save(): void {
-    this.#isUnsaved = true;
-    this.#saving ??= this.#saveAll();
-  }
-
-  async #saveAll(): Promise<void> {
-    while (this.#isUnsaved) {
-      this.#isUnsaved = false;
-      try {
-        await savePins(this.#dataDir, this.#pins);
-      } catch (error) {
-        this.#log.error("cannot store the keys of peers", { error: String(error) });
-      }
-    }
-    this.#saving = undefined;
+    await this.#saves.settled();
   }
 }
 

@@ -107,6 +107,7 @@ function words({ keyword, params, message, instancePath, schemaPath }: ErrorObje
     case "maxItems":
       return `has more than ${params.limit} entries`;
     case "minItems":
+    case "minLength":
       return "must not be empty";
     case "minProperties":
       return params.limit === 1 ? "must not be empty" : "must set at least one maximum";
@@ -114,8 +115,6 @@ function words({ keyword, params, message, instancePath, schemaPath }: ErrorObje
       return `has more than ${params.limit} keys`;
     case "maxLength":
       return `is longer than ${params.limit} characters`;
-    case "minLength":
-      return "must not be empty";
     case "pattern":
       return patternWords(schemaPath, instancePath);
     default:

@@ -26,14 +26,20 @@ type Event = ClusterEffect & { kind: "event" };
 /** Tolerance for rounding errors in the fill level of the token bucket, in tokens. */
 const ROUNDING = 1e-6;
 
+interface StateBroadcasterOptions {
+  own: OwnState;
+  random: Random;
+  isMixed: () => boolean;
+  records: () => bigint;
+}
+
 /**
  * Broadcasts this node's state by gossip. Sends each state change, and one heartbeat after the last change
  * for nodes that missed it. A token bucket limits the rate. Changes are sent immediately while the bucket has
  * tokens; otherwise, they are coalesced into one later event.
  */
 export class StateBroadcaster {
-  readonly #own: OwnState;
-  readonly #random: Random;
+  readonly #options: StateBroadcasterOptions;
   #announced: StateVersion;
   #tokens = MAX_DELTAS;
   #tokensAtMs = 0;
@@ -55,25 +61,13 @@ export class StateBroadcaster {
    * Number of gossip events that this node has sent since it last included the digest of its records in one.
    */
   #eventsSinceDigest = 0;
-  readonly #isMixed: () => boolean;
-  readonly #records: () => bigint;
 
   /**
    * `isMixed` returns whether the cluster has nodes that run the upstream Go implementation, from which
    * events must be hidden. `records` returns the digest of this node's records.
    */
-  constructor(
-    options: {
-      own: OwnState;
-      random: Random;
-      isMixed: () => boolean;
-      records: () => bigint;
-    },
-  ) {
-    this.#own = options.own;
-    this.#records = options.records;
-    this.#isMixed = options.isMixed;
-    this.#random = options.random;
+  constructor(options: StateBroadcasterOptions) {
+    this.#options = options;
     this.#announced = options.own.at;
   }
 
@@ -121,7 +115,7 @@ export class StateBroadcaster {
   /** Returns the gossip event that tells all nodes that another node's heartbeats are missing. */
   doubt(doubt: Pick<Doubt, "nodeId" | "silentMs" | "watcherId">): Event {
     const payload = toBinary(DoubtSchema, create(DoubtSchema, doubt));
-    return { kind: "event", name: GOSSIP.doubt, payload, agentsOnly: this.#isMixed() };
+    return { kind: "event", name: GOSSIP.doubt, payload, agentsOnly: this.#options.isMixed() };
   }
 
   /**
@@ -129,13 +123,13 @@ export class StateBroadcaster {
    * rate limit is reached.
    */
   tick(nowMs: number): Event[] {
-    const { version } = this.#own.at;
+    const { version } = this.#options.own.at;
     if (version === 0n) return [];
     this.#refill(nowMs);
-    const isBehind = !isSame(this.#announced, this.#own.at);
+    const isBehind = !isSame(this.#announced, this.#options.own.at);
     const isNews = isBehind || this.#hasNewRecords;
     if (isNews ? this.#tokens < 1 - ROUNDING : nowMs < this.#beatMs) return [];
-    const event = isBehind ? this.#deltaEvent(this.#own.since(this.#announced)) : undefined;
+    const event = isBehind ? this.#deltaEvent(this.#options.own.since(this.#announced)) : undefined;
     this.#tokens = Math.max(0, this.#tokens - 1);
     this.#said({ nowMs, isNews });
     return [event ?? this.#heartbeatEvent()];
@@ -143,8 +137,8 @@ export class StateBroadcaster {
 
   /** Returns when {@linkcode tick} must be called next, in milliseconds of the monotonic `SteadyClock`. */
   nextMs(): number {
-    if (this.#own.at.version === 0n) return Infinity;
-    if (isSame(this.#announced, this.#own.at) && !this.#hasNewRecords) return this.#beatMs;
+    if (this.#options.own.at.version === 0n) return Infinity;
+    if (isSame(this.#announced, this.#options.own.at) && !this.#hasNewRecords) return this.#beatMs;
     return this.#tokensAtMs + Math.max(0, 1 - this.#tokens) * DELTA_REFILL_MS;
   }
 
@@ -154,9 +148,9 @@ export class StateBroadcaster {
   }
 
   #said({ nowMs, isNews }: { nowMs: number; isNews: boolean }): void {
-    this.#announced = this.#own.at;
+    this.#announced = this.#options.own.at;
     this.#hasNewRecords = false;
-    const share = 0.9 + 0.1 * this.#random.float();
+    const share = 0.9 + 0.1 * this.#options.random.float();
     this.#beatMs = isNews ? nowMs + share * HEARTBEAT_MS : Infinity;
   }
 
@@ -169,8 +163,11 @@ export class StateBroadcaster {
   }
 
   #heartbeatEvent(): Event {
-    const payload = toBinary(HeartbeatSchema, { ...this.#own.heartbeat(), records: this.#nextDigest() });
-    return { kind: "event", name: GOSSIP.heartbeat, payload, agentsOnly: this.#isMixed() };
+    const payload = toBinary(HeartbeatSchema, {
+      ...this.#options.own.heartbeat(),
+      records: this.#nextDigest(),
+    });
+    return { kind: "event", name: GOSSIP.heartbeat, payload, agentsOnly: this.#options.isMixed() };
   }
 
   /**
@@ -178,14 +175,14 @@ export class StateBroadcaster {
    * already contained the same digest.
    */
   #nextDigest(): bigint {
-    const digest = this.#records();
+    const digest = this.#options.records();
     if (digest === this.#digest && ++this.#eventsSinceDigest < HEARTBEATS_PER_DIGEST) return 0n;
     this.#digest = digest;
     this.#eventsSinceDigest = 0;
     return digest;
   }
 
-  #event(name: string, payload: Uint8Array, agentsOnly = this.#isMixed()): Event | undefined {
+  #event(name: string, payload: Uint8Array, agentsOnly = this.#options.isMixed()): Event | undefined {
     const limit = agentsOnly ? MAX_FILTERED_EVENT_BYTES : MAX_EVENT_BYTES;
     const bytes = name.length + payload.length + EVENT_OVERHEAD_BYTES;
     return bytes > limit ? undefined : { kind: "event", name, payload, agentsOnly };

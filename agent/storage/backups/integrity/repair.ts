@@ -5,7 +5,7 @@
  * @module
  */
 import { Buffer } from "node:buffer";
-import { createHash } from "node:crypto";
+import { sha256Hex } from "../../../../runtime/lib/digests.ts";
 import { cannot } from "../../../../runtime/lib/errors.ts";
 import { MAX_REPOSITORY_FILE_BYTES } from "../limits.ts";
 import {
@@ -72,7 +72,7 @@ export async function fetchIntact(
     for (const name of (await namesOf({ files: mirror, signal }, type)).difference(intact)) {
       if (type === "snapshots" && !snapshots.includes(name)) continue;
       const content = await contentOf({ files: mirror, signal }, { type, name });
-      if (nameOf(content) === name) await store({ files, signal }, { type, content });
+      if (sha256Hex(content) === name) await store({ files, signal }, { type, content });
     }
   }
 }
@@ -90,7 +90,7 @@ export async function removeDamage(examined: CheckedRepository, suspects: readon
   for (const type of ["data", "index", "snapshots"] as const) {
     for (const name of (await namesOf(examined, type)).intersection(new Set(suspects))) {
       const content = await contentOf(examined, { type, name });
-      if (nameOf(content) === name) continue;
+      if (sha256Hex(content) === name) continue;
       damaged.set(name, { type, name });
       if (type !== "data") continue;
       const blobs = blobsInHeader(content, key) ?? await indexedBlobs(examined, { name, key });
@@ -191,12 +191,8 @@ function store({ files, signal }: FileAccess, { type, content }: { type: FileTyp
     chunks.push(content.subarray(at, at + CHUNK_BYTES));
   }
   return files.write(
-    { type, name: nameOf(content), size: content.length },
+    { type, name: sha256Hex(content), size: content.length },
     ReadableStream.from(chunks),
     signal,
   );
-}
-
-function nameOf(content: Buffer): string {
-  return createHash("sha256").update(content).digest("hex");
 }
