@@ -2,7 +2,6 @@ import { isDeepStrictEqual } from "node:util";
 import type {
   Destination,
   Outage,
-  PeerUpstream,
   Route,
   RouteChanges,
   RouteGroup,
@@ -114,14 +113,6 @@ export class ClusterRoutes {
       outages: hidden([...planned.outages.map(outage), ...justWithdrawn(planned.routes, routes)]),
       services: services.map((service) => withPrivacy(service, stored)),
     };
-  }
-
-  /**
-   * Returns another node's proxy as an upstream; undefined if that proxy does not accept requests from other nodes.
-   */
-  peer(nodeId: string): PeerUpstream | undefined {
-    const upstream = this.#upstream(nodeId, 0);
-    return upstream?.kind === "peer" ? upstream : undefined;
   }
 
   /** Reports whether the address or proxy port of any member has changed since the last call. */
