@@ -29,9 +29,11 @@ const COLUMNS: Record<PlaceKind, string> = {
   "two-trip-before": "two-trip path before",
   "two-trip": "two-trip path",
   "two-trip-shared": "two-trip path, shared",
+  "two-trip-spare": "two-trip path, with the spare",
   "one-trip-before": "one-trip path before",
   "one-trip": "one-trip path",
   "one-trip-shared": "one-trip path, shared",
+  "one-trip-spare": "one-trip path, with the spare",
 };
 
 /** The pairs of places whose rates are compared, if both are measured. */
@@ -41,6 +43,8 @@ const RATIOS = [
   ["one-trip", "one-trip-before"],
   ["one-trip-shared", "one-trip-before"],
   ["one-trip", "standby"],
+  ["two-trip-spare", "two-trip"],
+  ["one-trip-spare", "one-trip"],
 ] as const;
 
 const RATES = {
@@ -93,7 +97,7 @@ export async function mirrorBench(): Promise<string> {
   const before = Deno.env.get("HYPERCORE_BEFORE");
   const kinds = selected(
     "HYPERCORE_COLUMNS",
-    ["directory", "standby", "two-trip", "two-trip-shared", "one-trip", "one-trip-shared"] as const,
+    (Object.keys(COLUMNS) as PlaceKind[]).filter((kind) => !kind.endsWith("-before")),
   )
     .flatMap((kind): PlaceKind[] =>
       before && (kind === "two-trip" || kind === "one-trip") ? [`${kind}-before`, kind] : [kind]

@@ -1,4 +1,5 @@
 import { existsSync, readdirSync } from "node:fs";
+import { allDone } from "../../../runtime/lib/async.ts";
 import type { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { listOn, LiveCluster } from "../../e2e/support/live_cluster.ts";
 import { untilInSync } from "../../e2e/support/mirrored_volumes.ts";
@@ -8,14 +9,11 @@ import type { TestImage } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";
 import { type PathName, storageDaemonDir } from "../../support/storage_daemon.ts";
 
-/** The names under which a bundle of 0.2.0 lists the data paths. */
-const PATHS_OF_0_2: Record<string, string> = { fast: "one-trip", short: "two-trip" };
-
 /**
  * Where a database has its files: in a directory, in one with a synchronous standby, or on two copies on a data path.
- * Those can belong to an earlier build, or to a volume that journals its data because it is shared.
+ * Those can belong to an earlier build, to a volume that journals its data because it is shared, or to one with the default spare.
  */
-export type PlaceKind = "directory" | "standby" | PathName | `${PathName}-${"before" | "shared"}`;
+export type PlaceKind = "directory" | "standby" | PathName | `${PathName}-${"before" | "shared" | "spare"}`;
 
 const PORT = 5432;
 const SCRIPT_TIMEOUT_MS = 600_000;
@@ -67,10 +65,10 @@ export class ContainerFiles {
   }
 }
 
-/** PostgreSQL on the first node of a cluster of its own. The second node has its mirror or standby, behind a relay. A third only votes. */
+/** PostgreSQL on the first node of a cluster of its own. The second node has its mirror or standby, behind a relay. A third votes, or has the spare behind another relay. */
 export class MeasuredStorage implements AsyncDisposable {
   readonly #cluster: LiveCluster;
-  #relay: DelayRelay | undefined;
+  readonly #relays: DelayRelay[] = [];
   #id = "";
 
   private constructor(readonly kind: PlaceKind, cluster: LiveCluster) {
@@ -85,7 +83,7 @@ export class MeasuredStorage implements AsyncDisposable {
     await using undo = new AsyncDisposableStack();
     const qemuDir = await storageDaemonDir(kind.startsWith("one-trip") ? "one-trip" : "two-trip");
     const cluster = await LiveCluster.start(kind === "directory" ? 1 : kind === "standby" ? 2 : 3, {
-      flagsOf: (index) => index === 2 ? ["--tag", "copies=no"] : [],
+      flagsOf: (index) => index === 2 && !kind.endsWith("-spare") ? ["--tag", "copies=no"] : [],
       bundle,
       qemuDirOf: () => qemuDir,
     });
@@ -119,10 +117,10 @@ export class MeasuredStorage implements AsyncDisposable {
     );
   }
 
-  /** Sets the round-trip time to the second node. Zero removes the relay, and its cost, for good. */
+  /** Sets the round-trip time to the other copies. Zero removes the relays, and their cost, for good. */
   async delay(roundTripMs: number): Promise<void> {
-    if (roundTripMs > 0) return await this.#relay?.delay(roundTripMs);
-    await this.#removeRelay();
+    if (roundTripMs > 0) return void await allDone(this.#relays.map((relay) => relay.delay(roundTripMs)));
+    await this.#removeRelays();
     // This commit waits for the new connection.
     await this.files.sh("psql -c 'create table t (); drop table t'");
   }
@@ -145,9 +143,9 @@ export class MeasuredStorage implements AsyncDisposable {
       );
     }
     if (!this.isMirrored) return;
-    await untilInSync(this.#cluster, { name: "pg", count: 2 });
+    await untilInSync(this.#cluster, { name: "pg", count: this.#copies });
     const [{ dataPath, dataPathReason }] = JSON.parse(await this.#first.ok("volume", "list", "--json"));
-    if (!this.kind.startsWith(PATHS_OF_0_2[dataPath] ?? dataPath)) {
+    if (!this.kind.startsWith(dataPath)) {
       throw new Error(`Cannot measure the path "${this.kind}": ${dataPathReason}`);
     }
   }
@@ -163,26 +161,32 @@ export class MeasuredStorage implements AsyncDisposable {
     if (this.#id !== "") {
       await this.#first.cli(["stop", this.#isShared ? "shared" : this.#id, "--grace", "0"]);
     }
-    await this.#removeRelay();
+    await this.#removeRelays();
   }
 
   get #isShared(): boolean {
     return this.kind.endsWith("-shared");
   }
 
+  get #copies(): number {
+    return this.kind.endsWith("-spare") ? 3 : 2;
+  }
+
   get #first() {
     return this.#cluster.agents[0];
   }
 
-  async #removeRelay(): Promise<void> {
-    await using _relay = this.#relay;
-    this.#relay = undefined;
+  async #removeRelays(): Promise<void> {
+    await allDone(this.#relays.splice(0).map((relay) => relay[Symbol.asyncDispose]()));
   }
 
   async #startDatabase(): Promise<void> {
     const { agents } = this.#cluster;
-    if (this.isMirrored) this.#relay = await DelayRelay.start(agents[1].host, { client: TestLan.address(0) });
-    const volume = `pg:${DATA}${this.isMirrored ? ":copies=2,min_copies=1,size=3g" : ""}`;
+    for (const { host } of this.isMirrored ? agents.slice(1, this.#copies) : []) {
+      this.#relays.push(await DelayRelay.start(host, { client: TestLan.address(0) }));
+    }
+    const copies = this.#copies === 3 ? "copies=2" : "copies=2,min_copies=1";
+    const volume = `pg:${DATA}${this.isMirrored ? `:${copies},size=3g` : ""}`;
     this.#id = this.#isShared
       ? await this.#deployShared()
       : await this.#spawn("n1", ["--volume", volume, "--publish", `${PORT}:${PORT}`, "--", ...SETTINGS]);
@@ -200,7 +204,7 @@ export class MeasuredStorage implements AsyncDisposable {
 
   async #startStandby(): Promise<void> {
     const ports = { first: PORT, last: PORT };
-    this.#relay = await DelayRelay.start(this.#first.host, { client: TestLan.address(1), ports });
+    this.#relays.push(await DelayRelay.start(this.#first.host, { client: TestLan.address(1), ports }));
     await this.files.sh(`echo 'host replication all all trust' >>pg_hba.conf
       psql -c "alter system set synchronous_standby_names = walreceiver" -c 'select pg_reload_conf()'`);
     const script = `pg_basebackup -h ${TestLan.address(0)} -D ${DATA} --write-recovery-conf --checkpoint fast
