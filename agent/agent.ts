@@ -33,6 +33,7 @@ import { FirewallPorts } from "./node/firewall_ports.ts";
 import { collectPeriodically } from "./node/garbage.ts";
 import { openKeys } from "./node/keys.ts";
 import { type RunningNode, startNode } from "./node/mod.ts";
+import { refuseOutdatedPeers } from "./node/outdated_peers.ts";
 import { agentPorts } from "./spec/host/agent_ports.ts";
 import { AccessLogFile } from "./proxy/mod.ts";
 import { stopProxies } from "./proxy/process/child.ts";
@@ -171,18 +172,20 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   stack.use(await lockAgent(config));
   const ballast = stack.use(await Ballast.open(dataDir, { reserve: config.diskReserve, log }));
   await markDataFormat(dataDir);
-  await enableListenerMigration().catch(
-    onFailure(log).warn("connections that arrive during an upgrade or a change of certificates may be reset"),
-  );
-  if (options.isService) {
-    await raiseKernelLimits().catch(onFailure(log).warn("cannot raise the kernel's limits"));
-  }
   const allRoutes = await hostRoutes();
   const routes = classifyRoutes(allRoutes);
   await checkSubnetSettings(config, allRoutes);
   const token = config.insecure ? undefined : config.token ?? await loadToken(dataDir);
   const identity = await LiveIdentity.open(config.identityFile ?? `${dataDir}/${IDENTITY_FILE}`);
   const keys = await openKeys(config, { identity, ...routes, log, signal });
+  // Up to here, the agent has changed nothing that release 0.4.0 uses, so the node can still go back to it.
+  await refuseOutdatedPeers(dataDir, { identity, keys, log, signal });
+  await enableListenerMigration().catch(
+    onFailure(log).warn("connections that arrive during an upgrade or a change of certificates may be reset"),
+  );
+  if (options.isService) {
+    await raiseKernelLimits().catch(onFailure(log).warn("cannot raise the kernel's limits"));
+  }
   if (keys.enrolment?.warnings.length) options.onJoinWarnings?.(keys.enrolment.warnings);
   const ownSubnet = await OwnSubnet.open(config, { ...routes, assigned: keys.enrolment?.subnet });
   const { cidr: subnet, virtualNetwork } = ownSubnet;

@@ -32,7 +32,7 @@ import { FormerMemberError } from "./removal_mark.ts";
 import { RELEASE_DIRECTORIES } from "../../spec/advice.ts";
 
 /** File with the last known addresses of the other members. */
-const ADDRESSES_FILE = "addresses.json";
+export const ADDRESSES_FILE = "addresses.json";
 /** File with the nodes that enrolled each member. */
 const ENROLLERS_FILE = "enrollers.json";
 /**

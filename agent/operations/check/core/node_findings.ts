@@ -203,6 +203,9 @@ export function clockFindings(live: readonly NodeInfo[]): Finding[] {
 }
 
 export function versionFindings(live: readonly NodeInfo[]): Finding[] {
+  // A node of 0.4.0 that was down during the upgrade of the others. Nothing keeps its agent from joining them.
+  const outdated = live.filter(({ version }) => version.startsWith("0.4."));
+  if (outdated.length > 0) return outdated.map(outdatedFinding);
   const byVersion = Map.groupBy(live.filter(({ version }) => version !== ""), ({ version }) => version);
   if (byVersion.size < 2) return [];
   const parts = Array.from(
@@ -216,4 +219,14 @@ export function versionFindings(live: readonly NodeInfo[]): Finding[] {
     ...explained("the agents have different versions", parts.sort().join("; ")),
     remedy: 'upgrade the older agents with "hypercore upgrade --all"',
   }];
+}
+
+function outdatedFinding({ name: subject, version }: NodeInfo): Finding {
+  return {
+    status: "critical",
+    topic: "version",
+    subject,
+    text: `it runs release ${version}, which does not work with the release of the other nodes`,
+    remedy: `stop all agents of ${version}, run "hypercore upgrade" on their nodes, and start them again`,
+  };
 }

@@ -20,3 +20,11 @@ Deno.test("a port that cannot be opened is identified by its field, and shown wi
     ["n3", "80/tcp is in use", "it cannot open host port 80/tcp is in use"],
   ]);
 });
+
+Deno.test("check names each node that runs 0.4.0, instead of advising a rolling upgrade", () => {
+  const scene = new Scene(3);
+  scene.set(["n3"], { version: "0.4.0" });
+  const problems = problemsOf(scene);
+  assert.deepEqual(problems.map(({ status, subject }) => [status, subject]), [["critical", "n3"]]);
+  assert.match(problems[0].remedy, /^stop all agents of 0\.4\.0, run "hypercore upgrade"/);
+});
