@@ -1,26 +1,44 @@
 /**
- * `make test-long NAME=updates/from_0_4_0`: upgrades a cluster of the real release 0.4.0 node by node while a visitor writes, and
- * checks what docs/guides/maintenance.md says about going back. It needs git's history. The test prints what the commands have printed.
+ * `make test-long NAME=updates/from_0_4_0`: stores data with the real release 0.4.0, and checks what docs/guides/maintenance.md says
+ * about it. A rolling upgrade is refused, and everything opens after all agents are upgraded at once. It needs git's history.
+ * The test prints what the commands have printed.
  *
  * @module
  */
 import assert from "node:assert/strict";
+import { readDataFormat } from "../../../agent/node/data_format.ts";
 import { removeAll } from "../../../runtime/lib/files.ts";
+import { STARTED_DATA_FORMAT } from "../../../runtime/lib/formats.ts";
 import { COMPOSE, siteImages } from "../../e2e/site/guestbook.ts";
 import { UPLOADS, WEB_USER } from "../../e2e/site/machines.ts";
 import { Visitor } from "../../e2e/site/visitor.ts";
-import type { LiveAgent } from "../../e2e/support/live_agent.ts";
-import { listOn, step } from "../../e2e/support/live_cluster.ts";
-import { Load } from "../../e2e/support/load.ts";
+import { invocation } from "../../e2e/support/deno_args.ts";
+import { LiveAgent } from "../../e2e/support/live_agent.ts";
+import { isWhole, listOn, step } from "../../e2e/support/live_cluster.ts";
 import { untilInSync, volumesOn } from "../../e2e/support/mirrored_volumes.ts";
 import { busyboxImage } from "../../support/images.ts";
+import { TestLan } from "../../support/lan.ts";
+import { CPU } from "./installed_nodes.ts";
 import { type Build, FLOATING_ADDRESS, OldCluster, type Shell } from "./old_cluster.ts";
 
 const BOX = { image: "test/box:1", init: true, mem_limit: "64m" };
-const WITH_SOCKET = {
-  services: { box: { ...BOX, volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"] } },
-};
 const SITE_VOLUMES = ["site_pg", "site.srv.site--node"];
+const REMEDY = "upgrade all nodes to 0.5.0 first, or stop all agents and upgrade them at once";
+
+/**
+ * Lists the files of the data directory `$0` with their times of change. Leaves out the locks, which have the agent's pid, and what
+ * containerd and the workloads write without an agent.
+ */
+const LIST_FILES = /* sh */ `cd "$0"
+find . '(' -path ./agent.lock -o -path './containerd.sock.*.lock' -o -path ./containerd -o -path ./logs -o -path './volumes/*/*' ')' -prune -o \
+  -type d -print -o -printf '%p %s %C@\n'`;
+
+/** Runs its arguments while `systemctl` reports a stopped agent, and fails to do anything else. */
+const WHILE_STOPPED = /* sh */ `bin=$(mktemp --directory)
+printf '#!/bin/sh\n[ "$1" = show ] && echo ActiveState=inactive\n' >"$bin/systemctl"
+chmod +x "$bin/systemctl"
+trap 'rm -r "$bin"' EXIT
+PATH=$bin:/usr/local/bin:/usr/bin:$PATH "$@"`;
 
 /** What the steps share. */
 interface Story {
@@ -28,6 +46,8 @@ interface Story {
   n1: LiveAgent;
   n2: LiveAgent;
   n3: LiveAgent;
+  /** A new node, which runs only when a step starts it. */
+  n4: LiveAgent;
   /** Root on n1, with the new client. */
   root: Shell;
   visitor: Visitor;
@@ -42,30 +62,29 @@ const STEPS: Record<string, (story: Story) => Promise<void>> = {
   "0.4.0 stores secrets and a schedule, and takes a second application down": addNotes,
   "0.4.0 deploys a third application with a scoped token": addPages,
   "0.4.0 makes a local and an offsite backup": backUp,
-  "no request fails while the site's node is upgraded": upgradeFirstNode,
-  "a node goes back to 0.4.0 with what the new build has stored": goBackWhileMixed,
-  "Docker's socket and shares are rejected while versions are mixed": rejectNewFeatures,
-  "the new client works with a scoped token and an old agent": useTokenOnOldAgent,
-  "the site fails over from a new node to an old one": (story) => failOver(story, story.n1, story.n2),
-  "the site fails over from an old node to a new one": (story) => failOver(story, story.n2, story.n1),
-  "a new node is drained": (story) => drain(story, story.n1, story.n2),
-  "an old node is drained": (story) => drain(story, story.n2, story.n1),
-  "a planned shutdown hands the site to an old node, and it fails back at once": shutDown,
-  "no request fails while upgrade --all upgrades the other nodes": upgradeOtherNodes,
-  "a node with the package goes back even after all nodes were upgraded": goBackAfterwards,
+  "the site's node refuses a rolling upgrade, and goes back": (story) => refuseUpgrade(story, story.n1),
+  "a node with the package refuses it too": (story) => refuseUpgrade(story, story.n2),
+  "a new node refuses to join 0.4.0": refuseJoin,
+  "all agents are upgraded at once, and no service restarts": upgradeAtOnce,
   "the token, the secret and the schedule of 0.4.0 still work": useOldRecords,
+  "the site fails over to the disk images that 0.4.0 has mirrored, and back": failOver,
   "local and offsite restore points of 0.4.0 are restored": restoreOldBackups,
+  "an application that 0.4.0 took down starts with its data and its secret": startNotes,
+  "no node goes back to 0.4.0": refuseGoingBack,
+  "a late agent of 0.4.0 stops no other, and check names it until it is upgraded": startLateAgent,
   "remove --purge finds what 0.4.0 has created": purge,
-  "no node goes back once Docker's socket is granted": refuseGoingBack,
 };
 
-Deno.test("a cluster of release 0.4.0 is upgraded node by node, and loses no write", async (t) => {
+Deno.test("the data of release 0.4.0 opens whole after all agents are upgraded at once", async (t) => {
   await using stack = new AsyncDisposableStack();
   const offsiteTarget = stack.adopt(await Deno.makeTempDir(), removeAll);
-  const old = stack.use(await OldCluster.start());
+  // n3 takes no mirrors, so the site always runs on n1 or n2.
+  const flagsOf = (index: number) => index === 2 ? ["--tag", "copies=no"] : [];
+  const old = stack.use(await OldCluster.start({ from: "0.4.0", flagsOf }));
+  const n4 = stack.use(await LiveAgent.prepare({ host: old.cluster.lan.hosts[3], name: "n4" }));
   let story: Story;
   await step(t, "0.4.0 migrates a site from Docker", async () => {
-    story = await migrateSite(old, offsiteTarget);
+    story = await migrateSite(old, { n4, offsiteTarget });
   });
   // A failed step does not end the test, so that one long run shows several faults.
   for (const [name, take] of Object.entries(STEPS)) {
@@ -77,7 +96,7 @@ Deno.test("a cluster of release 0.4.0 is upgraded node by node, and loses no wri
   }
 });
 
-async function migrateSite(old: OldCluster, offsiteTarget: string): Promise<Story> {
+async function migrateSite(old: OldCluster, given: Pick<Story, "n4" | "offsiteTarget">): Promise<Story> {
   const { agents: [n1, n2, n3], lan } = old.cluster;
   const run = (script: string) => old.run(script, { on: n1, client: "old" });
   for (const [name, image] of Object.entries(await siteImages())) await old.docker.load(image, name);
@@ -90,7 +109,7 @@ async function migrateSite(old: OldCluster, offsiteTarget: string): Promise<Stor
   const visitor = new Visitor(lan.hosts[3], FLOATING_ADDRESS);
   await visitor.isServed();
   const root: Shell = { on: n1, client: "new" };
-  return { old, n1, n2, n3, root, visitor, offsiteTarget, token: "", backupTimes: {} };
+  return { old, n1, n2, n3, root, visitor, ...given, token: "", backupTimes: {} };
 }
 
 async function addNotes({ old, n1 }: Story): Promise<void> {
@@ -121,157 +140,58 @@ async function backUp({ old, n1, offsiteTarget, backupTimes }: Story): Promise<v
   await old.assertBuilds("old", "old", "old");
 }
 
-async function upgradeFirstNode(story: Story): Promise<void> {
-  await install(story, story.n1, "new");
-  await story.old.assertBuilds("new", "old", "old");
-}
-
-async function goBackWhileMixed(story: Story): Promise<void> {
-  const { old, n1, root } = story;
-  const oldRoot: Shell = { on: n1, client: "old" };
-  /** A purge deletes the data, but fails because it cannot withdraw the grants on the old nodes. */
-  const purgeWhileMixed = async (name: string) =>
-    assert.match(
-      await old.run(`! hypercore remove --purge --yes ${name}`, root),
-      /^The .* only partly deleted\.\n(Its grants .*\n)?(Node .* it runs an earlier version.*\n?){2}/,
-    );
-  await old.run(`${project("gone", withData("n1"))}; hypercore up --yes`, root);
-  await purgeWhileMixed("gone");
-  await old.run(
-    `${project("draft", withData("n1"))}
-    hypercore up --yes; hypercore exec box sh -c 'echo saved >/data/text'; hypercore backup draft
-    hypercore exec box sh -c 'echo later >/data/text'`,
-    root,
-  );
-  try {
-    await install(story, n1, "old");
-    await old.assertBuilds("old", "old", "old");
-    assert.doesNotMatch(await old.run("hypercore apps; hypercore volume list", oldRoot), /gone/);
-    await old.run("hypercore restore draft", oldRoot);
-    assert.equal(await old.run("hypercore exec draft/box cat /data/text", oldRoot), "saved");
-  } finally {
-    await install(story, n1, "new");
-    await purgeWhileMixed("draft");
-  }
-  await old.assertBuilds("new", "old", "old");
-}
-
-async function rejectNewFeatures({ old, n1, n2, root }: Story): Promise<void> {
-  const share = { driver_opts: { type: "nfs", o: "addr=10.77.0.4", device: ":/films" } };
-  const media = { services: { box: { ...BOX, volumes: ["films:/films:ro"] } }, volumes: { films: share } };
-  const scripts = [
-    `${project("edge", WITH_SOCKET)}; hypercore up --yes`,
-    `${project("media", media)}; hypercore up --yes`,
-    "hypercore node allow app:edge:docker-socket",
-  ];
-  // Leave out the runs of the schedule, which also use a secret, because one starts every minute.
-  const state = () =>
-    old.run(
-      `hypercore node allow; hypercore secret list --json | grep -v '"report-'
-      hypercore apps --json | grep -c edge || :`,
-      root,
-    );
-  const before = await state();
-  const unexplained: string[] = [];
-  for (const on of [n1, n2]) {
-    for (const script of scripts) {
-      const { code, err } = await old.attempt(script, { on, client: "new" });
-      if (code === 0 || !/needs a newer release of Hypercore on every node/.test(err)) unexplained.push(err);
-    }
-  }
-  assert.deepEqual(unexplained, []);
-  assert.equal(await state(), before);
-  const names = [...await volumesOn(n1), ...await listOn(n1)].map(({ name }) => name);
-  assert.deepEqual(names.filter((name) => /^(edge|media)/.test(name)), []);
-}
-
-/** A private label and a stopped dependency make the new client want to send fields that 0.4.0 rejects from a scoped token. */
-async function useTokenOnOldAgent({ old, n2, token }: Story): Promise<void> {
-  const web = { ...BOX, ports: ["8080:8080"], deploy: { replicas: 2 } };
-  const services = {
-    web,
-    cache: { ...BOX, expose: ["6379"], labels: { "cache.password": "hunter2" } },
-    task: { ...BOX, depends_on: ["cache"], profiles: ["tasks"] },
+async function refuseUpgrade(story: Story, agent: LiveAgent): Promise<void> {
+  const { old } = story;
+  /** The files before the start of the new agent, and before that of the restored one. */
+  const files: string[][] = [];
+  old.nodes.duringRestart = async () => {
+    const { stdout } = await agent.host.run("sh", "-c", LIST_FILES, agent.dataDir);
+    files.push(stdout.split("\n").sort());
   };
-  const out = await old.run(
-    `${project("pages", { services })}
-    hypercore up --yes; hypercore stop cache; hypercore run --rm task echo "has run"
-    hypercore restart cache; hypercore scale cache=2; hypercore rollback; hypercore ps; hypercore rm --stop --force cache`,
-    { on: n2, client: "new", token },
-  );
-  assert.match(out, /^has run$/m);
-}
-
-async function failOver({ old, visitor }: Story, from: LiveAgent, to: LiveAgent): Promise<void> {
-  await untilSiteRunsOn(old, from);
-  await old.whileDead(from, async () => {
-    await visitor.isServed();
-    await visitor.findsAll();
-  });
-  await untilSiteRunsOn(old, to);
-}
-
-async function drain({ old, root, visitor }: Story, from: LiveAgent, to: LiveAgent): Promise<void> {
-  await untilSiteRunsOn(old, from);
-  try {
-    await old.run(`hypercore node drain ${from.name} --min-uptime 1s`, root);
-    await untilSiteRunsOn(old, to);
-  } finally {
-    await old.run(`hypercore node uncordon ${from.name}`, root);
-  }
-  await visitor.isServed();
-  await visitor.findsAll();
-}
-
-async function shutDown({ old, n1, n2, visitor }: Story): Promise<void> {
-  await untilSiteRunsOn(old, n1);
-  await old.whileShutDown(n1, async () => {
-    assert.match(await Deno.readTextFile(n1.logFile), /workload handed over/);
-    await visitor.isServed();
-  });
-  await untilSiteRunsOn(old, n1);
-  await old.whileShutDown(n2, () => visitor.isServed());
-  await untilSiteRunsOn(old, n1);
-  // A move of the floating address breaks open connections, which the next step would blame on the upgrade.
-  await old.cluster.until("the floating address has followed the site", async () => {
-    const { stdout } = await n1.host.run("ip", "address", "show", "to", FLOATING_ADDRESS);
-    return stdout !== "";
-  });
-  await visitor.isServed();
-  await visitor.findsAll();
-}
-
-async function upgradeOtherNodes(story: Story): Promise<void> {
-  const { nodes, releases } = story.old;
   await assertUndisturbed(story, async () => {
-    const { code, stdout, stderr } = await nodes.startOnLaptop(["upgrade", "--all", "--binary", releases.new])
-      .output();
-    assert.equal(code, 0, [stdout, stderr].map((bytes) => new TextDecoder().decode(bytes)).join(""));
+    const { code, err } = await old.install(agent, "new").finally(() => old.nodes.duringRestart = undefined);
+    assert.match(err, /the previous agent runs again/);
+    assert.equal(code, 1);
   });
-  await story.old.assertBuilds("new", "new", "new");
+  const others = old.cluster.agents.filter((each) => each !== agent).map(({ name }) => name);
+  await assertLogged(agent, `runs on ${others.join(", ")}; ${REMEDY}`);
+  assert.equal(files.length, 2);
+  assert.ok(files[0].some((line) => line.startsWith("./cluster/records ")));
+  assert.deepEqual(files[1], files[0]);
+  assert.equal(await readDataFormat(agent.dataDir), "3");
+  await old.assertBuilds("old", "old", "old");
+  await old.run("hypercore backup site", { on: agent, client: "old" });
 }
 
-/** The node has a drain that cannot finish, because a service must run on that node. */
-async function goBackAfterwards(story: Story): Promise<void> {
-  const { old, n2, root } = story;
-  await old.run(
-    `${project("stuck", { services: { box: { ...BOX, deploy: placedOn("n2") } } })}; hypercore up --yes`,
-    root,
-  );
-  try {
-    assert.equal((await old.attempt("hypercore node drain n2 --min-uptime 1s", root)).code, 1);
-    await install(story, n2, "old");
-    await old.assertBuilds("new", "old", "new");
-    assert.match(await old.run("hypercore members", { on: n2, client: "old" }), /^n2\b.*cordoned/m);
-  } finally {
-    await install(story, n2, "new");
-    await old.run("hypercore node uncordon n2; hypercore down stuck", root);
-  }
+async function refuseJoin(story: Story): Promise<void> {
+  const { old, n1, n4 } = story;
+  const { join } = JSON.parse(await old.run("hypercore join-token create --json", { on: n1, client: "old" }));
+  n4.flags = ["--cluster-bind-addr", `${TestLan.address(3)}:7946`, "--profile", "lan", "--join", join];
+  await assert.rejects(startNewNode(story, "new"), /the agent ended/);
+  await assertLogged(n4, `runs on n1; ${REMEDY}`);
+}
+
+async function upgradeAtOnce(story: Story): Promise<void> {
+  const { old, root } = story, { nodes, releases, cluster: { agents } } = old;
+  const onEachNode = (script: string) =>
+    Promise.all(agents.map(async ({ name }, index) => {
+      const { code, out, err } = await nodes.login(index, script);
+      console.log(`${name}: ${out}${err}`);
+      assert.equal(code, 0, err);
+    }));
+  await assertUndisturbed(story, async () => {
+    await Promise.all(agents.map((agent) => agent.end("SIGTERM")));
+    await onEachNode(`set -- hypercore upgrade --binary ${releases.new}\n${WHILE_STOPPED}`);
+    await onEachNode("systemctl restart hypercore");
+  });
+  await old.assertBuilds("new", "new", "new");
+  for (const { dataDir } of agents) assert.equal(await readDataFormat(dataDir), `${STARTED_DATA_FORMAT}`);
+  await old.attempt("hypercore volume list; hypercore check", root);
 }
 
 async function useOldRecords({ old, n1, n3, root, token }: Story): Promise<void> {
   const earlier = new Set((await listOn(n1)).map(({ id }) => id));
-  await old.run("hypercore scale pages/web=1", { on: n3, client: "old", token });
+  await old.run("hypercore scale pages/web=1", { on: n3, client: "new", token });
   assert.notEqual((await old.attempt("hypercore stop site", { ...root, token })).code, 0);
   let runId: string | undefined;
   await old.cluster.until("the schedule has run again", async () => {
@@ -280,6 +200,16 @@ async function useOldRecords({ old, n1, n3, root, token }: Story): Promise<void>
     return runId !== undefined;
   });
   assert.match(await old.run(`hypercore logs ${runId}`, root), /s3cret/);
+}
+
+async function failOver({ old, n1, n2, visitor }: Story): Promise<void> {
+  for (const [from, to] of [[n1, n2], [n2, n1]]) {
+    await old.whileDead(from, async () => {
+      await visitor.isServed();
+      await visitor.findsAll();
+    });
+    await untilSiteRunsOn(old, to);
+  }
 }
 
 async function restoreOldBackups({ old, n1, root, visitor, backupTimes }: Story): Promise<void> {
@@ -297,36 +227,17 @@ async function restoreOldBackups({ old, n1, root, visitor, backupTimes }: Story)
     assert.equal(await old.run(readMarks, root), `${kind}\n${kind}`);
     await untilSiteRunsOn(old, n1);
   }
-  await old.run("hypercore backup restore notes --yes", root);
-  assert.equal(
-    await old.run("hypercore volume export notes_data | tar -xO --wildcards '*text'", root),
-    "saved",
-  );
 }
 
-async function purge({ old, n1, root }: Story): Promise<void> {
-  for (const name of ["notes", "site"]) {
-    await old.run(`hypercore remove --purge --yes --offsite ${name}`, root);
-  }
-  assert.deepEqual(await volumesOn(n1), []);
-  assert.doesNotMatch(
-    await old.run("hypercore secret list; hypercore apps; hypercore list", root),
-    /site|notes|report/,
-  );
-  assert.doesNotMatch(
-    await old.run("ls /srv; docker ps --all; docker volume ls; docker network ls", root),
-    /site/,
-  );
-  for (const { name, host, dataDir } of old.cluster.agents) {
-    await old.cluster.until(`${name} has no mirrors and no backups`, async () => {
-      const { stdout } = await host.run("find", dataDir, "-name", "*.img", "-o", "-name", "catalog.json");
-      return stdout === "";
-    });
-  }
+async function startNotes({ old, root }: Story): Promise<void> {
+  const exported = "hypercore volume export notes_data | tar -xO --wildcards '*text'";
+  assert.equal(await old.run(exported, root), "later");
+  await old.run("hypercore backup restore notes --yes; cd notes; hypercore up --yes", root);
+  const read = "hypercore exec notes/box cat /data/text /run/secrets/notes_key";
+  assert.equal(await old.run(read, root), "saved\nn0tes");
 }
 
 async function refuseGoingBack({ old, root }: Story): Promise<void> {
-  await old.run(`${project("edge", WITH_SOCKET)}; hypercore up --yes`, root);
   for (const agent of old.cluster.agents) {
     const { code, err } = await old.install(agent, "old");
     assert.match(err, /Cannot install .*it has format 4, and .* reads only up to 3/);
@@ -345,35 +256,66 @@ async function refuseGoingBack({ old, root }: Story): Promise<void> {
   assert.notEqual(code, 0);
 }
 
-/**
- * Gives a node a build with `hypercore upgrade`, and asserts that no client notices. Only the way back to 0.4.0 may fail writes,
- * because the web service cannot resolve the database's name while that agent starts.
- */
-function install(story: Story, agent: LiveAgent, build: Build): Promise<void> {
-  return assertUndisturbed(story, async () => {
-    const { code, err } = await story.old.install(agent, build);
-    assert.equal(code, 0, err);
-    await story.old.cluster.heal();
-  }, { mayFailWrites: build === "old" });
+async function startLateAgent(story: Story): Promise<void> {
+  const { old, n1, n4, root } = story;
+  const all = [...old.cluster.agents, n4];
+  const isNamed = async () =>
+    /n4.* runs release 0\.4\.0/.test((await old.attempt("hypercore check", root)).out);
+  await startNewNode(story, "old");
+  await isWhole(all);
+  await n1.end("SIGTERM");
+  await n1.run();
+  await old.cluster.until("check names n4", isNamed);
+  await n4.end("SIGTERM");
+  await startNewNode(story, "new");
+  await isWhole(all);
+  await old.cluster.until("check no longer names n4", async () => !await isNamed());
 }
 
-/** Asserts that no request fails during `work`, no service restarts, and no confirmed write is lost. */
-async function assertUndisturbed(
-  { old, n1, visitor }: Story,
-  work: () => Promise<void>,
-  { mayFailWrites = false } = {},
-): Promise<void> {
+async function purge({ old, n1, n4, root }: Story): Promise<void> {
+  for (const name of ["notes", "site"]) {
+    await old.run(`hypercore remove --purge --yes --offsite ${name}`, root);
+  }
+  assert.deepEqual(await volumesOn(n1), []);
+  assert.doesNotMatch(
+    await old.run("hypercore secret list; hypercore apps; hypercore list", root),
+    /site|notes|report/,
+  );
+  assert.doesNotMatch(
+    await old.run("ls /srv; docker ps --all; docker volume ls; docker network ls", root),
+    /site/,
+  );
+  for (const { name, host, dataDir } of [...old.cluster.agents, n4]) {
+    await old.cluster.until(`${name} has no mirrors and no backups`, async () => {
+      const { stdout } = await host.run("find", dataDir, "-name", "*.img", "-o", "-name", "catalog.json");
+      return stdout === "";
+    });
+  }
+}
+
+/** Starts the agent of n4 from the executable of a build. */
+function startNewNode({ old, n4 }: Story, build: Build): Promise<void> {
+  const executable = `${old.releases[build]}/hypercore-linux-${CPU}`;
+  n4.wrapper = ["sh", "-c", `shift ${invocation([]).flat().length}; exec "$0" "$@"`, executable];
+  return n4.run();
+}
+
+async function assertLogged({ logFile }: LiveAgent, text: string): Promise<void> {
+  const log = await Deno.readTextFile(logFile);
+  assert.ok(log.includes(text), `the log lacks "${text}"`);
+}
+
+/** Asserts that no service restarts during `work`, and that the site afterwards has each write that it has confirmed. */
+async function assertUndisturbed({ old, n1, visitor }: Story, work: () => Promise<void>): Promise<void> {
   const replicas = async () =>
     (await listOn(n1)).filter(({ name }) => /^(site|pages)\//.test(name))
       .map(({ id, node, generation, restarts }) => `${id} ${node} ${generation} ${restarts}`).sort();
   const before = await replicas();
-  const pages = (await listOn(n1)).filter(({ name }) => name.startsWith("pages/web")).map(({ id }) => id);
-  await using load = new Load(old.cluster.agents.map(({ host }) => host), ...pages);
-  const failedWrites = await visitor.failuresDuring(work);
-  const { answered, failures } = await load.end();
-  console.log(`${answered} pages were served; ${visitor.takeReport()}`);
-  assert.deepEqual([...new Set(failures)], []);
-  if (!mayFailWrites) assert.deepEqual(failedWrites, [], "writes have failed");
+  await work();
+  await old.cluster.heal();
+  await untilSiteRunsOn(old, n1);
+  await visitor.isServed();
+  console.log(visitor.takeReport());
   assert.deepEqual(await replicas(), before);
   await visitor.findsAll();
 }
