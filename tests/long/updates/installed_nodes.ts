@@ -31,7 +31,7 @@ esac`;
 const PREPARE = /* sh */ `set -e
 mkdir "\${dir:?}/layers/upper" "$dir/layers/work"
 mount -t overlay overlay -o "lowerdir=/usr,upperdir=$dir/layers/upper,workdir=$dir/layers/work" /usr
-for folder in /var/cache /var/log /var/lib/apt/lists; do mount -t tmpfs tmpfs $folder; done
+for folder in /var/cache /var/log /var/lib/apt/lists /var/lib/dpkg/updates; do mount -t tmpfs tmpfs $folder; done
 : >/var/lib/dpkg/triggers/File
 rm -f /usr/local/bin/hypercore
 cp "$dir/bin/systemctl" /usr/bin/systemctl
@@ -47,6 +47,8 @@ export class InstalledNodes implements AsyncDisposable {
   readonly restarts: string[] = [];
   /** Called while a node has no agent during a restart. */
   duringRestart?: (name: string) => Promise<void>;
+  /** Called when a node's new agent is ready, before the restart returns. */
+  afterRestart?: (name: string) => Promise<void>;
   readonly #machines: SshMachine[] = [];
   #owned?: AsyncDisposableStack;
 
@@ -155,6 +157,7 @@ export class InstalledNodes implements AsyncDisposable {
       await Deno.rename(`${dir}/next`, `${dir}/running`);
       await this.duringRestart?.(agent.name);
       const failure = await agent.run().then(() => "", () => "Job for hypercore.service failed\n");
+      if (failure === "") await this.afterRestart?.(agent.name);
       await writeAtomically(`${dir}/failure`, failure);
       await Deno.remove(`${dir}/restart`);
     }
