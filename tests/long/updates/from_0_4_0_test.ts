@@ -20,6 +20,7 @@ import { busyboxImage } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";
 import { CPU } from "./installed_nodes.ts";
 import { type Build, FLOATING_ADDRESS, OldCluster, type Shell } from "./old_cluster.ts";
+import { mark, placedOn, project, timeIn } from "./scripts.ts";
 
 const BOX = { image: "test/box:1", init: true, mem_limit: "64m" };
 const SITE_VOLUMES = ["site_pg", "site.srv.site--node"];
@@ -330,31 +331,10 @@ async function untilSiteRunsOn({ cluster }: OldCluster, agent: LiveAgent): Promi
   for (const name of SITE_VOLUMES) await untilInSync(cluster, { name, count: 2, via: agent });
 }
 
-/** Returns a script that writes a project's Compose file, and changes to the project's directory. */
-function project(name: string, compose: string | object): string {
-  const text = typeof compose === "string" ? compose : JSON.stringify(compose);
-  return `mkdir -p ${name}; cat >${name}/compose.yaml <<'END'\n${text}\nEND\ncd ${name}`;
-}
-
 /** Returns a Compose file whose only service has a volume on `node`. */
 function withData(node: string, keys: object = {}): object {
   return {
     services: { box: { ...BOX, volumes: ["data:/data"], deploy: placedOn(node), ...keys } },
     volumes: { data: {} },
   };
-}
-
-function placedOn(node: string): object {
-  return { placement: { constraints: [`node.hostname == ${node}`] } };
-}
-
-/** Returns a script that stores a word in both volumes of the site. */
-function mark(word: string): string {
-  const sql = `drop table if exists mark; create table mark as select '${word}' as text`;
-  return `echo ${word} >${UPLOADS}/mark; hypercore exec site/db psql -qc "${sql}"`;
-}
-
-/** Returns the first time in the output of a command about backups. */
-function timeIn(output: string): string {
-  return /\d{4}-\d\d-\d\dT[\d:.]+Z/.exec(output)![0];
 }

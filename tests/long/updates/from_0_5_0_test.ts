@@ -21,6 +21,7 @@ import { TestLan } from "../../support/lan.ts";
 import { until } from "../../support/until.ts";
 import type { ReleaseOptions } from "./installed_nodes.ts";
 import { FLOATING_ADDRESS, OldCluster, type Shell } from "./old_cluster.ts";
+import { mark, placedOn, project, timeIn } from "./scripts.ts";
 
 /** The site leaves port 80 to the URL of the bare port. */
 const SITE_PORT = 8090;
@@ -430,25 +431,4 @@ async function replicaOf(agent: LiveAgent, service: string): Promise<ListedWorkl
 
 function isRunning({ status }: ListedWorkload): boolean {
   return status === "running";
-}
-
-/** Returns a script that writes a project's Compose file, and changes to the project's directory. */
-function project(name: string, compose: string | object): string {
-  const text = typeof compose === "string" ? compose : JSON.stringify(compose);
-  return `mkdir -p ${name}; cat >${name}/compose.yaml <<'END'\n${text}\nEND\ncd ${name}`;
-}
-
-function placedOn(node: string): object {
-  return { placement: { constraints: [`node.hostname == ${node}`] } };
-}
-
-/** Returns a script that stores a word in both volumes of the site. */
-function mark(word: string): string {
-  const sql = `drop table if exists mark; create table mark as select '${word}' as text`;
-  return `echo ${word} >${UPLOADS}/mark; hypercore exec site/db psql -qc "${sql}"`;
-}
-
-/** Returns the first time in the output of a command about backups. */
-function timeIn(output: string): string {
-  return /\d{4}-\d\d-\d\dT[\d:.]+Z/.exec(output)![0];
 }
