@@ -125,14 +125,17 @@ class Data {
 
   #checkMissing(read: Write, values: ReadonlySet<number>): void {
     const missing = [...this.#present.keys().filter((value) => !values.has(value))];
-    const isRemoved = missing.length === this.#present.size &&
-      this.#history.removals.some((removal) => mayPrecede(removal, read));
+    const removal = missing.length === this.#present.size
+      ? this.#history.removals.findLast((each) => mayPrecede(each, read))
+      : undefined;
+    // Backups outlive a removal, but none that is made after it has the values.
+    const goneMs = Math.min(read.receivedMs, removal?.confirmedMs ?? Infinity);
     const lost = missing.flatMap((value) => this.#present.get(value) ?? []);
     for (const value of missing) {
       this.#present.delete(value);
-      this.#gone.set(value, isRemoved ? -Infinity : read.receivedMs);
+      this.#gone.set(value, goneMs);
     }
-    if (isRemoved || lost.length === 0) return;
+    if (removal !== undefined || lost.length === 0) return;
     const first = lost.reduce((a, b) => b.receivedMs < a.receivedMs ? b : a);
     const last = lost.reduce((a, b) => b.sentMs > a.sentMs ? b : a);
     const announced = this.#history.announcements.filter(({ seenMs }) => seenMs >= last.sentMs);

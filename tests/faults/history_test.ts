@@ -60,15 +60,22 @@ Deno.test("values that were gone return only by a restore that was asked for", (
   assert.match(check([...unconfirmed, run("d", [10, 20, 30, 35, 50, 70], [90])]), /were gone, first 35$/);
 });
 
-Deno.test("a removal explains only an empty volume, whose data never returns", () => {
+Deno.test("a removal explains only an empty volume, whose data returns only by a restore of an earlier backup", () => {
   const removals = [{ beganMs: 35, settledMs: 55 }];
   const empty = run("b", [], [50, 60]);
   assert.equal(check([FIRST, empty], { removals }), "");
   assert.equal(check([FIRST, run("b", [10, 20, 30], [50])], { removals }), "");
   assert.match(check([FIRST, RESTORED], { removals }), /^b lacks 2/);
   assert.match(check([FIRST, empty, run("c", [], [80])], { removals }), /^c lacks 2/);
-  const restored = { removals, restores: [{ beganMs: 70 }], announcements: [{ asOfMs: 15, seenMs: 85 }] };
-  assert.match(check([FIRST, empty, run("c", [10], [80])], restored), /^c has 1 values that were gone/);
+  const runs = [FIRST, empty, run("c", [10], [80])];
+  const restored = (asOfMs: number) => ({
+    removals: [{ ...removals[0], confirmedMs: 40 }],
+    restores: [{ beganMs: 70 }],
+    announcements: [{ asOfMs, seenMs: 85 }],
+  });
+  assert.equal(check(runs, restored(15)), "");
+  assert.match(check(runs, { ...restored(15), restores: [] }), /^c has 1 values that were gone/);
+  assert.match(check(runs, restored(45)), /^c has 1 values that were gone/);
 });
 
 Deno.test("a removal or restore that is reported but has not happened is found", () => {
