@@ -20,26 +20,11 @@ import { busyboxImage } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";
 import { CPU } from "./installed_nodes.ts";
 import { type Build, FLOATING_ADDRESS, OldCluster, type Shell } from "./old_cluster.ts";
-import { mark, placedOn, project, timeIn } from "./scripts.ts";
+import { LIST_FILES, mark, placedOn, project, timeIn, WHILE_STOPPED } from "./scripts.ts";
 
 const BOX = { image: "test/box:1", init: true, mem_limit: "64m" };
 const SITE_VOLUMES = ["site_pg", "site.srv.site--node"];
 const REMEDY = "upgrade all nodes to 0.5.0 first, or stop all agents and upgrade them at once";
-
-/**
- * Lists the files of the data directory `$0` with their times of change. Leaves out the locks, which have the agent's pid, and what
- * containerd and the workloads write without an agent.
- */
-const LIST_FILES = /* sh */ `cd "$0"
-find . '(' -path ./agent.lock -o -path './containerd.sock.*.lock' -o -path ./containerd -o -path ./logs -o -path './volumes/*/*' ')' -prune -o \
-  -type d -print -o -printf '%p %s %C@\n'`;
-
-/** Runs its arguments while `systemctl` reports a stopped agent, and fails to do anything else. */
-const WHILE_STOPPED = /* sh */ `bin=$(mktemp --directory)
-printf '#!/bin/sh\n[ "$1" = show ] && echo ActiveState=inactive\n' >"$bin/systemctl"
-chmod +x "$bin/systemctl"
-trap 'rm -r "$bin"' EXIT
-PATH=$bin:/usr/local/bin:/usr/bin:$PATH "$@"`;
 
 /** What the steps share. */
 interface Story {
