@@ -6,7 +6,7 @@ import { UPLOADS } from "../../e2e/site/machines.ts";
  * Lists the files of the data directory `$0` with their times of change. Leaves out the locks, which have the agent's pid, and what
  * containerd and the workloads write without an agent.
  */
-export const LIST_FILES = /* sh */ `cd "$0"
+export const LIST_FILES = /* sh */ `cd "$0" || exit
 find . '(' -path ./agent.lock -o -path './containerd.sock.*.lock' -o -path ./containerd -o -path ./logs -o -path './volumes/*/*' ')' -prune -o \
   -type d -print -o -printf '%p %s %C@\n'`;
 
