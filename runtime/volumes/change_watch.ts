@@ -188,6 +188,7 @@ export class ChangeWatch implements Disposable {
     const changes: Changes = { replaced: new Map(), files: new Set(), directories: new Set() };
     const root = this.#pathOf(rootFd);
     const isInside = (path: string) => `${path}/`.startsWith(`${root}/`);
+    const { mountId } = identityOf({ fd: rootFd });
     const pathsByInode = new Map<number | null, string>();
     for (const [key, mask] of this.#names) {
       const handle = Buffer.from(key, "latin1");
@@ -197,9 +198,10 @@ export class ChangeWatch implements Disposable {
       const parent = this.#pathOf(directory.fd);
       const path = `${parent}/${name.toString("latin1").slice(0, -1)}`;
       using file = await this.#open("openat", [directory.fd, name, O_PATH | constants.O_NOFOLLOW]);
-      // Do not stat directories. Any directory on the disk may have become a mount point that fails or hangs,
-      // as a managed directory can.
-      if (file !== undefined && !(mask & FAN_ONDIR)) pathsByInode.set((await statOf(file)).ino, path);
+      // Do not stat the entry. Any entry on the disk may have become a mount point that fails or hangs, as a
+      // managed directory or the device of a mirrored volume can.
+      const entry = file === undefined || mask & FAN_ONDIR ? undefined : identityOf(file);
+      if (entry?.mountId === mountId) pathsByInode.set(entry.inode, path);
       if (!isInside(parent)) continue;
       if (path.endsWith("/.")) changes.directories.add(parent.slice(root.length));
       else if (mask & REPLACED) changes.replaced.set(path.slice(root.length), file !== undefined);
@@ -259,4 +261,13 @@ function handleBytes(buffer: Buffer): number {
 
 function statOf({ fd }: { fd: number }): Promise<Deno.FileInfo> {
   return Deno.stat(`/proc/self/fd/${fd}`);
+}
+
+/** Returns the mount and the inode of an open file, without asking its file system. Before Linux 5.14, the inode is NaN. */
+function identityOf({ fd }: { fd: number }): { mountId: number; inode: number } {
+  const info = readFileSync(`/proc/self/fdinfo/${fd}`, "latin1");
+  return {
+    mountId: Number(/^mnt_id:\t(\d+)/m.exec(info)?.[1]),
+    inode: Number(/^ino:\t(\d+)/m.exec(info)?.[1]),
+  };
 }

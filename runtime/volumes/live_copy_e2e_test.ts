@@ -97,3 +97,16 @@ Deno.test("a watch is not disturbed by a failing mount that appears beside its d
   new ManagedMountCalls().mountFailing(bare, { source: "test", type: "fuse.test" });
   await assert.doesNotReject(watch.end());
 });
+
+Deno.test("a watch is not disturbed by a new file elsewhere on which a dead file system is mounted", async () => {
+  await using disk = await TestDisk.create({ sizeBytes: 64 << 20 });
+  const sh = (script: string) =>
+    assert(new Deno.Command("sh", { args: ["-ec", script], cwd: disk.path }).outputSync().success);
+  sh("mkdir watched; echo old >watched/rows");
+  using watch = new ChangeWatch(`${disk.path}/watched`);
+  using stack = new DisposableStack();
+  sh(`echo new >>watched/rows; touch device; exec 3<>/dev/fuse
+    mount -i -t fuse -o fd=3,rootmode=100000,user_id=0,group_id=0 dead device`);
+  stack.defer(() => sh("umount --lazy --no-canonicalize $PWD/device"));
+  assert.deepEqual((await watch.end())?.files, new Set(["/rows"]));
+});
