@@ -6,7 +6,7 @@ import { Allowlist } from "../../runtime/access/allowlist.ts";
 import { until } from "../support/until.ts";
 import { write } from "../support/write_file.ts";
 import { startMountingNodes } from "./mounting_nodes.ts";
-import { clientOf } from "./nodes.ts";
+import { clientOf, withoutRecordGossip } from "./nodes.ts";
 
 Deno.test("root's answer grants one application what its file needs", async ({ step }) => {
   await using cluster = await startMountingNodes(["n1", "n2", "n3"]);
@@ -147,6 +147,7 @@ Deno.test("root's answer grants one application what its file needs", async ({ s
     await cli(`${home} down`);
     assert.equal((await granted()).length, 3);
     await cli("node allow app:home:~/home app:home:privileged", { node: n2 });
+    using _late = withoutRecordGossip(n2);
     await cli("remove --purge --yes home", { isRoot: false });
     assert.deepEqual([await granted(), await granted(n2)], [[], ["app:other:host-pid"]]);
   });

@@ -128,6 +128,13 @@ export function isolate(node: TestNode, others: readonly TestNode[]): () => void
   };
 }
 
+/** Keeps gossip from bringing records to a node until disposal, so that it has only those that it fetches for a call. */
+export function withoutRecordGossip({ running }: TestNode): Disposable {
+  const { recordSync } = running.cluster, { received, heard } = recordSync;
+  Object.assign(recordSync, { received: () => Promise.resolve(), heard: () => {} });
+  return { [Symbol.dispose]: () => void Object.assign(recordSync, { received, heard }) };
+}
+
 /** Waits until these nodes have the same records, which arrive in any order. */
 export async function untilRecordsAgree(nodes: readonly TestNode[]): Promise<void> {
   const digests = () => new Set(nodes.map(({ running }) => running.records.table.digest));

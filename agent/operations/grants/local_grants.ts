@@ -92,9 +92,9 @@ export class LocalGrants {
     return this.#report(await this.#usersOf(entries), []);
   }
 
-  /** Fetches the records of these cluster-wide grants from the node that has withdrawn them. */
-  async catchUp(entries: readonly string[], nodeId: string): Promise<void> {
-    const keys = entries.map((entry) => `${DIRECTORIES}${splitEntry(entry).application}`);
+  /** Fetches the cluster-wide grants of these applications from the node that has withdrawn some. */
+  async catchUp(applications: readonly string[], nodeId: string): Promise<void> {
+    const keys = applications.map((application) => `${DIRECTORIES}${application}`);
     await this.#options.recordSync.catchUp(nodeId, [...new Set(keys)]);
   }
 

@@ -6,6 +6,7 @@
 
 import { GrantService, NodeGrantService } from "../../../proto/gen/hypercore/v1/grant_pb.ts";
 import type { HandlerContext } from "@connectrpc/connect";
+import { splitEntry } from "../../../runtime/access/allowlist.ts";
 import { callerOf } from "../../cluster/peer/mod.ts";
 import { changes, clientApi, peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
@@ -42,10 +43,14 @@ export function openGrants(
     })],
     peerApis: [peerApi(NodeGrantService, {
       methods: {
-        withdraw: (request) => local.withdraw(request),
+        async withdraw(request, context) {
+          await local.catchUp([request.application], callerOf(context).nodeId);
+          return await local.withdraw(request);
+        },
         listUsers: ({ entries }) => local.listUsers(entries),
         async stopUsers({ entries }, context) {
-          await local.catchUp(entries, callerOf(context).nodeId);
+          const applications = entries.flatMap((entry) => splitEntry(entry).application ?? []);
+          await local.catchUp(applications, callerOf(context).nodeId);
           return await local.stopUsers(entries);
         },
       },
