@@ -148,9 +148,7 @@ class Data {
   }
 
   #checkReturned(read: Write, values: ReadonlySet<number>): void {
-    const { restores, announcements } = this.#history;
-    const asked = restores.filter((restore) => mayPrecede(restore, read));
-    const times = announcements.filter(({ seenMs }) => asked.some(({ beganMs }) => seenMs >= beganMs));
+    const times = this.#announcementsOf((restore) => mayPrecede(restore, read));
     const returned: number[] = [];
     for (const value of values) {
       if (this.#present.has(value)) continue;
@@ -170,9 +168,21 @@ class Data {
       confirmedMs < read.sentMs
     );
     if (removal === undefined) return;
+    // If nobody has read the empty volume before a restore, the backup's values have never been missed.
+    const restored = this.#announcementsOf(({ beganMs }) =>
+      removal.beganMs < beganMs && beganMs <= read.receivedMs
+    ).filter(({ asOfMs }) => asOfMs < removal.confirmedMs!);
+    if (restored.length > 0) return;
     const kept = this.#present.values().find((write) => (write?.receivedMs ?? Infinity) < removal.beganMs);
     if (kept === undefined) return;
     this.violations.push(`${read.process} has ${describe(kept)}, although its volume was removed afterwards`);
+  }
+
+  /** Returns the announcements that can stem from the selected restores. */
+  #announcementsOf(isSelected: (restore: Command) => boolean): Announcement[] {
+    const { restores, announcements } = this.#history;
+    const asked = restores.filter(isSelected);
+    return announcements.filter(({ seenMs }) => asked.some(({ beganMs }) => seenMs >= beganMs));
   }
 }
 

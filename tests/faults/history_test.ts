@@ -76,6 +76,10 @@ Deno.test("a removal explains only an empty volume, whose data returns only by a
   assert.equal(check(runs, restored(15)), "");
   assert.match(check(runs, { ...restored(15), restores: [] }), /^c has 1 values that were gone/);
   assert.match(check(runs, restored(45)), /^c has 1 values that were gone/);
+  const unread = [FIRST, run("c", [10], [80])];
+  assert.equal(check(unread, restored(15)), "");
+  assert.match(check(unread, { ...restored(15), restores: [] }), /its volume was removed/);
+  assert.match(check(unread, restored(45)), /its volume was removed/);
 });
 
 Deno.test("a removal or restore that is reported but has not happened is found", () => {
