@@ -46,10 +46,7 @@ Deno.test("a volume is backed up to other nodes and restored on any, without cha
     return Deno.readTextFile(`${dataDir}/volumes/${volume}/data/table`);
   };
   await write("one");
-  await until("n3 knows the volume", async () => {
-    const { volumes = [] } = await n3.call(`${VOLUMES}/List`, { name: "pg" });
-    return (volumes as unknown[]).length > 0;
-  });
+  await until("n3 knows the volume", () => n3.running.volumeRecords.holders("pg").length > 0);
   const first = await create();
   await write("two");
   await create();
