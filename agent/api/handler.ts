@@ -3,11 +3,7 @@ import type { IncomingMessage, ServerResponse } from "node:http";
 import type { Http2ServerRequest, Http2ServerResponse } from "node:http2";
 import type { DescMessage } from "@bufbuild/protobuf";
 import { Code, ConnectError, createConnectRouter, createContextValues } from "@connectrpc/connect";
-import {
-  compressionGzip,
-  universalRequestFromNodeRequest,
-  universalResponseToNodeResponse,
-} from "@connectrpc/connect-node";
+import { compressionGzip, universalRequestFromNodeRequest } from "@connectrpc/connect-node";
 import type { Ballast } from "../../runtime/machine/ballast.ts";
 import { ConnectionCapacity } from "../../runtime/deno/http2_streams.ts";
 import { isLoopback, plainAddress } from "../../runtime/lib/hosts.ts";
@@ -19,6 +15,7 @@ import type { Audit } from "../rpc/audit_entry.ts";
 import { type CallOutcome, codeName, countCalls } from "../rpc/count_calls.ts";
 import { encodeGrpcMessage, translateErrors } from "../rpc/errors.ts";
 import { CLIENT } from "../rpc/principal.ts";
+import { sendResponse, type UniversalResponse } from "../rpc/send_response.ts";
 import { recordClientCalls, recordRefusal } from "./audit/record_calls.ts";
 import { takeBulkData, withBulkData } from "./bulk_responses.ts";
 import { MAX_MESSAGE_BYTES } from "./call_limits.ts";
@@ -68,7 +65,6 @@ const ERROR_DELIVERY_MS = 30_000;
 
 type Request = IncomingMessage | Http2ServerRequest;
 type Response = ServerResponse | Http2ServerResponse;
-type UniversalResponse = Parameters<typeof universalResponseToNodeResponse>[0];
 /** Compression threshold for responses, bytes. Compressing a smaller response takes longer than the transfer time that it saves. */
 const MIN_COMPRESSED_BYTES = 64 << 10;
 /** Headers that list the compressions a client accepts: for unary Connect calls, Connect streams, and gRPC. */
@@ -227,7 +223,7 @@ async function answer(
   // Closes the body's source together with the response. Otherwise, the source could stay open because of a pending write that
   // never resolves.
   response.once("close", () => pieces?.return(undefined).catch(() => {}));
-  await universalResponseToNodeResponse({ ...answered, body: pieces }, response);
+  await sendResponse({ ...answered, body: pieces }, response);
 }
 
 /**

@@ -3,12 +3,14 @@ import net from "node:net";
 import { once } from "node:events";
 import type { ServiceImpl } from "@connectrpc/connect";
 import { createAsyncIterable } from "@connectrpc/connect/protocol";
-import { BackupService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { BackupService, RepositoryService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { PeerService } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { startPeer, type TestPeer, type TestPeerOptions } from "./testing.ts";
+import { assertSettles } from "../../../tests/support/deadline.ts";
+import { STREAM_WINDOW_BYTES } from "./server.ts";
 import { WITH_GRACE } from "./session.ts";
 import { until } from "../../../tests/support/until.ts";
 
@@ -320,10 +322,38 @@ Deno.test("a stopping node drains its calls", async () => {
   await b[Symbol.asyncDispose]();
 });
 
+Deno.test("an upload that fails before it is read leaves no call open", async () => {
+  const cluster = new Cluster();
+  const data = new Uint8Array(STREAM_WINDOW_BYTES / 16);
+  let sentBytes = 0;
+  await using b = await cluster.start("b", {
+    peer: { cordon: () => ({}) },
+    stores: {
+      async writeFile(parts) {
+        await parts[Symbol.asyncIterator]().next();
+        await until("unread data is waiting", () => sentBytes > STREAM_WINDOW_BYTES * 0.75);
+        // Its response follows that data on the same connection.
+        await a.peers.client(PeerService, "b").cordon({});
+        throw new RuntimeError("exhausted", "the disk is full");
+      },
+    },
+  });
+  await using a = await cluster.start("a");
+  async function* parts() {
+    for (;; sentBytes += data.length) yield { data };
+  }
+  await assert.rejects(
+    a.peers.client(RepositoryService, "b").writeFile(parts()),
+    is("exhausted", /disk is full/),
+  );
+  await assertSettles(b.server[Symbol.asyncDispose](), "the node stops");
+});
+
 interface NodeOptions extends Pick<TestPeerOptions, "limits"> {
   peer?: Peer;
   workloads?: Partial<ServiceImpl<typeof WorkloadService>>;
   backups?: Partial<ServiceImpl<typeof BackupService>>;
+  stores?: Partial<ServiceImpl<typeof RepositoryService>>;
   logs?: (signal: AbortSignal) => AsyncGenerator<{ data: Uint8Array }>;
 }
 
@@ -344,7 +374,7 @@ class Cluster {
 
   start(
     nodeId: string,
-    { peer = {}, workloads = {}, backups = {}, logs, limits }: NodeOptions = {},
+    { peer = {}, workloads = {}, backups = {}, stores = {}, logs, limits }: NodeOptions = {},
   ): Promise<TestPeer> {
     return startPeer({
       nodeId,
@@ -353,6 +383,7 @@ class Cluster {
       routes(router) {
         router.service(PeerService, peer);
         router.service(BackupService, backups);
+        router.service(RepositoryService, stores);
         router.service(WorkloadService, logs ? { streamLogs: (_, { signal }) => logs(signal) } : workloads);
       },
     });

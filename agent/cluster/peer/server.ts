@@ -5,11 +5,12 @@ import {
   createContextValues,
   type Interceptor,
 } from "@connectrpc/connect";
-import { universalRequestFromNodeRequest, universalResponseToNodeResponse } from "@connectrpc/connect-node";
+import { universalRequestFromNodeRequest } from "@connectrpc/connect-node";
 import http2 from "../../../runtime/deno/http2.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { countCalls } from "../../rpc/count_calls.ts";
 import { translateErrors } from "../../rpc/errors.ts";
+import { sendResponse } from "../../rpc/send_response.ts";
 import { CALLER, type Caller } from "./caller.ts";
 import type { PeerKeys } from "./handshake/peer_keys.ts";
 import { PEER_LIMITS, type PeerLimits } from "./limits.ts";
@@ -214,7 +215,7 @@ export class PeerServer implements AsyncDisposable {
     // `Promise.try` is needed because converting a malformed request throws, which must not crash the
     // process.
     Promise.try(() => handler(universalRequestFromNodeRequest(request, response, undefined, values)))
-      .then((answer) => universalResponseToNodeResponse(answer, response))
+      .then((answer) => sendResponse(answer, response))
       .catch((error) => {
         // Errors of handlers have already been converted to responses, so this error was caused by the
         // caller.
