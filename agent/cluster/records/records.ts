@@ -80,8 +80,11 @@ export interface Records {
    * (also if the value is too large), `exhausted` if its quota is full, or `precondition` if `replaces` is not the current version.
    */
   put(key: string, value: Uint8Array, options?: PutOptions): Promise<StoredRecord>;
-  /** Removes a record, if it exists. Throws `invalid` for keys below `denied/`, which revoke nodes permanently. */
-  remove(key: string): Promise<void>;
+  /**
+   * Removes a record, if it exists. With `basis`, keeps a record whose version on this node has become another one. Throws
+   * `invalid` for keys below `denied/`, which revoke nodes permanently.
+   */
+  remove(key: string, options?: { basis?: RecordVersion }): Promise<void>;
   /** Returns how full a quota is. */
   level(quota: Quota): QuotaLevel;
   /** Returns the value of a record, decrypted if it is sealed. Throws `unavailable` without the sealing key. */
@@ -200,12 +203,12 @@ export class RecordStore implements Records, AsyncDisposable {
     return (await this.#write(key, { value: value.slice(), ...options }))!;
   }
 
-  async remove(key: string): Promise<void> {
+  async remove(key: string, { basis }: { basis?: RecordVersion } = {}): Promise<void> {
     if (key.startsWith(DENIED_PREFIX)) {
       throw cannot(`remove record "${key}"`, "invalid", "a revocation is permanent");
     }
     if (this.table.get(key)?.value === undefined) return;
-    await this.#write(key, {});
+    await this.#write(key, { basis });
     if (this.#isCompacting) return;
     this.#isCompacting = true;
     await this.#compactTombstones(quotaOf(key)).catch(

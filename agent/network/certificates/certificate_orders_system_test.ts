@@ -388,6 +388,11 @@ Deno.test("a request is kept if it arrives while the certificate of the previous
   assert.equal(records.order("a.test")?.requestedMs, 6n);
   await records.removeOrder("a.test", 6n);
   assert.equal(records.order("a.test"), undefined);
+
+  // The new request is not on the disk yet when the removal reads the previous one.
+  await records.requestOrder("a.test", 7);
+  await Promise.all([records.removeOrder("a.test", 7n), records.requestOrder("a.test", 8)]);
+  assert.equal(records.order("a.test")?.requestedMs, 8n);
 });
 
 Deno.test("wildcards are validated by DNS records, which the operator's program changes", async () => {

@@ -132,7 +132,9 @@ export class CertificateRecords {
     await this.#records.remove(keyOf(ORDER_PREFIX, name));
     const request = this.#order(REQUEST_PREFIX, name);
     if (request !== undefined && request.requestedMs <= requestedMs) {
-      await this.#records.remove(keyOf(REQUEST_PREFIX, name));
+      // A newer request may be on its way to the disk.
+      const key = keyOf(REQUEST_PREFIX, name);
+      await this.#records.remove(key, { basis: this.#records.get(key)!.version });
     }
   }
 
