@@ -19,6 +19,8 @@ import { hasFailedInGossip, listOn, LiveCluster, step } from "../../e2e/support/
 import { untilInSync, volumesOn } from "../../e2e/support/mirrored_volumes.ts";
 
 const IMAGE = "test/notes:1";
+/** Covers the volume that the image declares, for tests that damage the only disk image or loop device of a node. */
+const ONE_VOLUME = ["--tmpfs", "/declared"];
 const NAME = "app_data";
 /** Two services that share a volume. Their image declares another one. */
 const COMPOSE = `
@@ -200,7 +202,18 @@ Deno.test("a volume outlasts an interrupted growth, errors, and a slow move", as
   const scene = new Scene(cluster, { workload: "notes", volume: "notes" }), [n1] = cluster.agents;
   const script = `trap 'cp /data/early /data/late; exit' TERM; sleep 1000000 & wait`;
   const flags = ["--mem", "512", "--name", "notes", "--volume", "notes:/data:copies=2,min_copies=1,size=32m"];
-  await n1.ok("spawn", "--image-ref", IMAGE, ...flags, "--entrypoint", "sh", "--", "-c", script);
+  await n1.ok(
+    "spawn",
+    "--image-ref",
+    IMAGE,
+    ...ONE_VOLUME,
+    ...flags,
+    "--entrypoint",
+    "sh",
+    "--",
+    "-c",
+    script,
+  );
   await scene.step(t, "a full volume grows at the second attempt", async () => {
     await assert.rejects(scene.sh("dd if=/dev/zero of=/data/big bs=4k"), /No space/);
     const [primary, mirror] = await scene.inSync(2);
@@ -508,6 +521,7 @@ Deno.test("a volume without a size follows the room on its disks, and fills none
     await n1.spawn(
       "--image-ref",
       IMAGE,
+      ...ONE_VOLUME,
       "--mem",
       "256",
       "--name",
