@@ -17,7 +17,16 @@ export const FEW_COLLECTIONS =
 const TIMED = 'TIMEFORMAT="CPU seconds: %0U %0S"; time "$@"';
 
 /** One process: test files that share their loaded modules, or a check that counts as one test. */
-export type Job = { files: readonly string[] } | { name: string; command: readonly string[] };
+export type Job = TestJob | { name: string; command: readonly string[] };
+
+interface TestJob {
+  files: readonly string[];
+  /**
+   * Runs the files in a mount namespace of their own, which needs root. Otherwise a namespace that another job creates would keep
+   * copies of their mounts, and the agent would count that job as a writer of their managed directories.
+   */
+  hasOwnMounts?: boolean;
+}
 
 /** Numbers of tests. */
 export interface Counts {
@@ -52,7 +61,7 @@ export async function runJob(
     prefix: `${nameOf(job).replace(/\W+/g, "-")}-`,
     suffix: ".log",
   });
-  const command = "command" in job ? job.command : await testCommand(job.files, `${log}.ts`);
+  const command = "command" in job ? job.command : await testCommand(job, `${log}.ts`);
   signal.throwIfAborted();
   // A file, because a pipe would stay open in a daemon that a failed test has left.
   const output = openSync(log, "a");
@@ -86,13 +95,14 @@ export async function runJob(
 }
 
 /** Deno would load all modules anew for each file, which costs more than most tests. So one module imports them all. */
-async function testCommand(files: readonly string[], module: string): Promise<string[]> {
+async function testCommand({ files, hasOwnMounts }: TestJob, module: string): Promise<string[]> {
   await Deno.writeTextFile(
     module,
     files.map((file) => `import "${pathToFileURL(resolve(file))}";\n`).join(""),
   );
   const flags = /^tests\/(sim|fuzz|cluster)\//.test(files[0]) ? [FEW_COLLECTIONS] : [];
-  return [Deno.execPath(), "test", "-A", "--no-check", "--quiet", ...flags, module];
+  const isolation = hasOwnMounts ? ["unshare", "--mount"] : [];
+  return [...isolation, Deno.execPath(), "test", "-A", "--no-check", "--quiet", ...flags, module];
 }
 
 /** Reads the output of `deno test`, or of a check. Tests that end without their summary have failed, whatever the exit code. */

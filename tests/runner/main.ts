@@ -73,7 +73,7 @@ async function runSystem(run: TestRun, bundle: string): Promise<void> {
   if (run.hasFailed) return;
   Deno.env.set("HYPERCORE_BUNDLE", bundle);
   await run.stage("system tests", {
-    jobs: jobsOf(systemGroups(filesOf("system"))),
+    jobs: systemGroups(filesOf("system")).map((files) => ({ files, hasOwnMounts: true })),
     concurrency: SYSTEM_JOBS,
   });
   await run.diagnoseAlone();
