@@ -6,7 +6,7 @@ import { SuccessorService } from "../../proto/gen/hypercore/v1/removal_pb.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
-import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
+import { clientOf, startNodes, type TestNode, untilRecordsAgree, withoutRecordGossip } from "./nodes.ts";
 
 const SPAWN = "cluster.services.api.ClusterService/Spawn";
 const STOP = "cluster.services.api.ClusterService/Stop";
@@ -27,6 +27,16 @@ async function backupsOf(via: TestNode, name: string): Promise<{ nodes: string[]
   return (volumes as { backups?: { nodes: string[] }[] }[]).at(0)?.backups ?? [];
 }
 
+Deno.test("a new volume is backed up through a node that has not heard of it", async () => {
+  await using cluster = await startNodes(["n1", "n2"]);
+  const [n1, n2] = cluster.nodes;
+  using _late = withoutRecordGossip(n2);
+  await spawnWithData(n1, "pg");
+  assert.deepEqual(n2.running.volumeRecords.holders("pg"), []);
+  assert.deepEqual((await n2.call(`${BACKUPS}/Create`, { volume: "pg" })).nodes, ["n2"]);
+  await assert.rejects(n2.call(`${BACKUPS}/Create`, { volume: "typo" }), /no node has it/);
+});
+
 Deno.test("a volume is backed up to other nodes and restored on any, without changing the original", async () => {
   await using cluster = await startNodes(["n1", "n2", "n3"]);
   const [n1, n2, n3] = cluster.nodes;
@@ -46,7 +56,6 @@ Deno.test("a volume is backed up to other nodes and restored on any, without cha
     return Deno.readTextFile(`${dataDir}/volumes/${volume}/data/table`);
   };
   await write("one");
-  await until("n3 knows the volume", () => n3.running.volumeRecords.holders("pg").length > 0);
   const first = await create();
   await write("two");
   await create();

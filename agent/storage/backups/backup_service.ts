@@ -9,6 +9,8 @@ import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { type BackupRecords, findBackedUp } from "./backup_records.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import type { RecordSync } from "../../cluster/records/record_sync.ts";
+import { askNodes, type KnownNode } from "../../rpc/ask_nodes.ts";
 import { forwarded, principalOf } from "../../rpc/principal.ts";
 import { checkNewVolumeName, checkVolumeRole } from "../volumes/managed_directory_access.ts";
 import type { Registers } from "../volumes/registers.ts";
@@ -57,17 +59,27 @@ export interface ClusterBackupsOptions {
   volumeRecords: Pick<VolumeRecords, "get" | "holders">;
   nodeId: string;
   view: Pick<ClusterView, "nodeId">;
+  core: { nodes(): readonly KnownNode[] };
+  recordSync: Pick<RecordSync, "catchUpAll">;
   network: Pick<PeerNetwork, "client">;
 }
 
 /** Returns the backup service for clients. It forwards each call to the volume's node. */
 export function clusterBackups(
-  { local, nodeId: selfId, volumeRecords, view, network }: ClusterBackupsOptions,
+  { local, nodeId: selfId, volumeRecords, view, core, recordSync, network }: ClusterBackupsOptions,
 ): ServiceImpl<typeof BackupService> {
   const nameOf = (nameOrId: string) => volumeRecords.get(nameOrId)?.name ?? nameOrId;
   return {
     async create(request, context) {
       const { volume, node } = request;
+      if (node === "" && volumeRecords.holders(volume).length === 0) {
+        // Gossip may not have brought the record of a new volume yet.
+        await askNodes(core, {
+          isWanted: ({ isSelf }) => !isSelf,
+          ask: ({ id }) => recordSync.catchUpAll(id),
+          signal: context.signal,
+        });
+      }
       const primaries = volumeRecords.holders(volume);
       if (primaries.length > 1 && node === "") {
         const names = primaries.map(({ nodeName }) => nodeName).join(" and ");

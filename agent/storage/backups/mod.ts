@@ -116,7 +116,7 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     log,
   } = options;
   const { restic, repositoryStore } = options.storage;
-  const { core, view } = options.cluster;
+  const { core, view, recordSync } = options.cluster;
   const volumeRecords = registers.records;
   const nowMs = Date.now;
   const beginCopy = (repository: string) => {
@@ -207,7 +207,7 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     },
     list: (wanted) => listBackups({ core, repositoryNodes, backupRecords }, wanted),
     clientApis: [clientApi(BackupService, {
-      methods: clusterBackups({ local, nodeId, volumeRecords, view, network }),
+      methods: clusterBackups({ local, nodeId, volumeRecords, view, core, recordSync, network }),
       access: {
         create: { ...changes("operate", "volume", "node"), ...OWN_DATA },
         restore: { ...changes("operate", "volume", "newName", "node"), ...OWN_DATA },
