@@ -44,7 +44,7 @@ Deno.test("a published port leads to its workload on every node, and to no other
     return await ask("127.0.0.1").catch(() => "") === "hello\n";
   });
 
-  const taken = new RegExp(`port "${hostPort}" belongs to ${id}$`);
+  const taken = new RegExp(`port "${hostPort}" belongs to ${id}; choose another port$`);
   await assert.rejects(spawn(n1, { node: "n1", publish }), taken);
   await assert.rejects(spawn(n1, { node: "n1", ports: { [hostPort]: 80 } }), taken);
   const httpPort = freePort();
@@ -52,7 +52,7 @@ Deno.test("a published port leads to its workload on every node, and to no other
   await until("n2 knows it", () => n2.running.cluster.core.list().length === 2);
   await assert.rejects(
     spawn(n2, { node: "n2", publish: [{ hostPort: httpPort, port: 1 }] }),
-    new RegExp(`the host port "${httpPort}" belongs to ${web.id}$`),
+    new RegExp(`the host port "${httpPort}" belongs to ${web.id}; choose another port$`),
   );
 
   await n1.running.calls.stop(id);

@@ -145,7 +145,7 @@ Deno.test("an update under load fails no request, and each node switches to the 
   await pinged(hostPort, await containers("web:3"));
   for (const [host] of HOSTS.values()) await assert.rejects(ping(host, published), /400 Bad Request/);
 
-  const taken = new RegExp(`port "${hostPort}" belongs to application "shop"$`);
+  const taken = new RegExp(`port "${hostPort}" belongs to application "shop"; choose another port$`);
   await assert.rejects(deploy(n1, { name: "blog", imageRef: "web:1", hostPort, port }), taken);
   const request = create(VmSpawnRequestSchema, {
     imageRef: "web:1",

@@ -295,7 +295,9 @@ function taken({ kind, value, sharesDomain }: Address, holder: string): RuntimeE
     : kind.endsWith("port") && hasWebPort(parseHostPorts(value))
     ? " (80 and 443 count as one port)"
     : "";
-  return cannot("admit the workload", "already-exists", `the ${kind} "${value}" belongs to ${holder}${rule}`);
+  const remedy = kind.endsWith("port") ? "; choose another port" : "";
+  const reason = `the ${kind} "${value}" belongs to ${holder}${rule}${remedy}`;
+  return cannot("admit the workload", "already-exists", reason);
 }
 
 interface Holder {
