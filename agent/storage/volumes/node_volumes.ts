@@ -45,7 +45,7 @@ import type { Allowlist } from "../../../runtime/access/allowlist.ts";
 import { VolumeOperations } from "./operations.ts";
 import { SINGLE_IMAGE } from "./core/restore_steps.ts";
 import { hasImage, overriddenCopies, wantsImage } from "./core/mirroring.ts";
-import type { Mirroring } from "./core/register.ts";
+import type { Mirroring, Register } from "./core/register.ts";
 import { writtenVolumes } from "./written_volumes.ts";
 import type { VolumeContent } from "./volume_content.ts";
 import { MANAGED_DIRECTORY_PREFIX } from "../../../runtime/managed_directories/store.ts";
@@ -85,6 +85,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   sharers: DirectorySharers | undefined;
   readDirectories: ReadDirectories | undefined;
   readonly #leases: Leases;
+  /** The last state of each volume whose data is deleted, while no majority has confirmed its removal. */
+  readonly #halfRemoved = new Map<string, Register>();
   readonly #options: NodeVolumesOptions;
 
   constructor(options: NodeVolumesOptions) {
@@ -389,16 +391,21 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
 
   /**
    * Deletes a volume of this node and its data. The volume must not be mounted. If no majority of the nodes
-   * that vote on its state responds, throws `unavailable` and deletes nothing.
+   * that vote on its state responds, throws `unavailable` and deletes nothing. If the majority is lost after the
+   * data is deleted, also throws that, and the next use of the name finishes the removal.
    */
   async remove(name: string): Promise<void> {
     const { copies } = this;
     if (isAnonymous(name)) return await this.#delete(name);
-    const wasUsed = await this.#freeName(name, async (volume) => {
+    const wasUsed = await this.#freeName(name, async (volume, register) => {
       if (volume.isMirrored) await copies.mirrors?.close(name);
-      if (copies.stateOf(volume) === "current") await this.#delete(name);
+      if (copies.stateOf(volume) === "current") {
+        await this.#delete(name);
+        this.#halfRemoved.set(name, register);
+      }
       return volume.workload !== "";
     });
+    this.#halfRemoved.delete(name);
     // Whoever deletes a workload's data expects an empty volume next, even if an earlier volume of this name was
     // lost. A volume that was never used may instead be the remains of a failed attempt to bring the data back.
     if (wasUsed) await acknowledgeLoss(name, copies.cluster.registers);
@@ -512,7 +519,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    * Removes a volume from the cluster's records, after the callback `vacate` has deleted or renamed its
    * directory. Returns the result of `vacate`, or undefined if there was no directory.
    */
-  async #freeName<T>(name: string, vacate: (volume: StoredVolume) => Promise<T>): Promise<T | undefined> {
+  async #freeName<T>(
+    name: string,
+    vacate: (volume: StoredVolume, register: Register) => Promise<T>,
+  ): Promise<T | undefined> {
     const { store, nodeId } = this.#options;
     const copies = this.copies;
     const { registers } = copies.cluster;
@@ -527,7 +537,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       // state). A change of the register can time out and still take effect later. In the opposite order,
       // workloads could meanwhile use the volume again.
       const volume = await store.get(name);
-      const result = volume && await vacate(volume);
+      const result = volume && await vacate(volume, value);
       // For a mirrored volume, ignore a change of its epoch as long as this node is still the primary.
       // Repairs of the mirrors also increase the epoch, which must not make the removal fail.
       await registers.change(
@@ -537,6 +547,18 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       );
       return result;
     });
+  }
+
+  /**
+   * Repeats the last step of a {@linkcode remove} that has lost its majority. Changes nothing if the volume has
+   * changed since, for example by a restore.
+   */
+  async #finishRemoval(name: string): Promise<void> {
+    const { registers } = this.copies.cluster;
+    const register = this.#halfRemoved.get(name);
+    if (register === undefined || !registers.records.get(register.id)?.holder) return;
+    await registers.change(register, remove(register, this.#options.nodeId));
+    this.#halfRemoved.delete(name);
   }
 
   /**
@@ -693,6 +715,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     if (!this.copies.hasJoined) throw refusal(name, "this node is joining the cluster");
     const { cluster } = this.copies;
     await cluster.catchUp();
+    await this.#finishRemoval(name);
     const primaries = cluster.registers.records.holders(name);
     if (primaries.some((primary) => primary.nodeId === nodeId)) {
       throw refusal(

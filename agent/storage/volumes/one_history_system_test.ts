@@ -112,6 +112,24 @@ Deno.test("a plain volume stays with its primary, and starts there without a maj
   assert.equal(await textsOn(n1), "pg=first");
 });
 
+Deno.test("a failed start that loses the majority while it removes its new volume blocks no later start", async () => {
+  await using at = await volumeScene();
+  const [n1] = [await at.start("n1"), await at.start("n2"), await at.start("n3")];
+  const { undo } = await n1.volumes.acquire(PG);
+  const first = registerOn(n1).id, hide = n1.store.hide.bind(n1.store);
+  n1.store.hide = (name) => {
+    at.away.add("n1");
+    return hide(name);
+  };
+  await undo();
+  await assert.rejects(n1.volumes.check(PG), /no majority of the 3/);
+  at.away.clear();
+  await n1.volumes.acquire(PG);
+  const [{ id }, ...others] = n1.registers.records.holders("pg");
+  assert.notEqual(id, first);
+  assert.deepEqual(others, []);
+});
+
 Deno.test("a released copy is mounted only after its move can no longer complete", async () => {
   await using at = await scene();
   await send(at.n1, at.n2);
