@@ -85,7 +85,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   sharers: DirectorySharers | undefined;
   readDirectories: ReadDirectories | undefined;
   readonly #leases: Leases;
-  /** The last state of each volume whose data is deleted, while no majority has confirmed its removal. */
+  /** The last state of each new volume whose directory is deleted, while no majority has confirmed its removal. */
   readonly #halfRemoved = new Map<string, Register>();
   readonly #options: NodeVolumesOptions;
 
@@ -184,7 +184,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const undo = async () => {
       for (const name of created) {
         if (isShared(name)) continue;
-        await this.remove(name).catch(
+        await this.remove(name, { isNew: true }).catch(
           onFailure(log).warn("cannot remove the new volume of a failed start", { name }),
         );
       }
@@ -391,17 +391,19 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
 
   /**
    * Deletes a volume of this node and its data. The volume must not be mounted. If no majority of the nodes
-   * that vote on its state responds, throws `unavailable` and deletes nothing. If the majority is lost after the
-   * data is deleted, also throws that, and the next use of the name finishes the removal.
+   * that vote on its state responds, throws `unavailable` and deletes nothing. Also throws that if the majority
+   * is lost after the data is deleted. `isNew` says that a failed start has created the volume; nobody would repeat
+   * its removal, so the next use of the name finishes it.
    */
-  async remove(name: string): Promise<void> {
+  async remove(name: string, { isNew = false } = {}): Promise<void> {
     const { copies } = this;
     if (isAnonymous(name)) return await this.#delete(name);
     const wasUsed = await this.#freeName(name, async (volume, register) => {
       if (volume.isMirrored) await copies.mirrors?.close(name);
       if (copies.stateOf(volume) === "current") {
         await this.#delete(name);
-        this.#halfRemoved.set(name, register);
+        // A disk image outlives the directory, and brings the volume back.
+        if (isNew && !volume.isMirrored) this.#halfRemoved.set(name, register);
       }
       return volume.workload !== "";
     });
@@ -550,8 +552,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Repeats the last step of a {@linkcode remove} that has lost its majority. Changes nothing if the volume has
-   * changed since, for example by a restore.
+   * Repeats the last step of a {@linkcode remove} that has lost its majority. Changes nothing if the volume's epoch
+   * has changed since.
    */
   async #finishRemoval(name: string): Promise<void> {
     const { registers } = this.copies.cluster;
@@ -710,7 +712,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     if (volume?.takenFrom !== undefined && volume.takenFrom !== takenFrom) {
       throw refusal(name, "it is being moved to this node");
     }
-    if (volume !== undefined) return volume;
+    if (volume !== undefined) {
+      this.#halfRemoved.delete(name);
+      return volume;
+    }
     if (isAnonymous(name)) throw refusal(name, "this node does not have it");
     if (!this.copies.hasJoined) throw refusal(name, "this node is joining the cluster");
     const { cluster } = this.copies;
