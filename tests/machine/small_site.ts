@@ -152,7 +152,9 @@ export class SmallSite {
       "the machine takes the workload",
       () =>
         this.cli(...args).then(() => true, (error) => {
-          if (!/vm: .*(did not respond|has not responded)/.test(error.message)) throw error;
+          if (
+            !/vm: .*(did not respond|has not responded|connection timed out)/.test(error.message)
+          ) throw error;
         }),
     );
   }
