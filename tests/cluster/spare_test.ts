@@ -82,6 +82,24 @@ Deno.test("copies: 2 alone confirms each write on two nodes, and keeps a spare",
     assert.deepEqual(numbers("notes"), [3, 2]);
   });
 
+  await step("a spare that is wanted again stays, although its removal has begun", async () => {
+    const copyIds = () => register("notes")!.mirroring!.copies.map(({ id }) => id);
+    const before = copyIds(), { change } = registers;
+    let removal: Promise<unknown> | undefined;
+    using stack = new DisposableStack();
+    stack.defer(() => registers.change = change);
+    registers.change = (known, update) => {
+      const commit = () => change.call(registers, known, update);
+      if (known.name !== "notes" || update(known)?.mirroring?.copies.length !== 2) return commit();
+      return removal = until("the spare is wanted again", () => numbers("notes")[0] === 3).then(commit);
+    };
+    await cli("volume set notes --min-copies 1");
+    await until("the removal has begun", () => removal !== undefined);
+    await cli("volume set notes --copies 2");
+    await removal;
+    assert.deepEqual([numbers("notes"), copyIds()], [[3, 2], before]);
+  });
+
   await step("a large volume gets the minimum while its old replica serves", async () => {
     await up("wiki", { pg: {} });
     const data = `${holder.dataDir}/volumes/wiki_pg/data`, before = ids("wiki"), seen: string[][] = [];

@@ -416,7 +416,7 @@ export class Repairs {
         throw new Error(`a mirror is on a node that cannot run its workloads: ${reasonOf(cause)}`, { cause });
       });
     } else if (change?.kind === "remove") {
-      await this.#mount.remove(change.id);
+      await this.#mount.remove(change.id, { wanted: this.#mount.value.mirroring!.wanted });
       this.#missing.delete(change.id);
     }
   }

@@ -357,10 +357,13 @@ export class VolumeMount {
 
   /**
    * Removes a copy from the volume's replicated state, and immediately stops replicating writes to it.
-   * Otherwise writes would hang once the copy's node closes its NBD export.
+   * Otherwise writes would hang once the copy's node closes its NBD export. `wanted` is the number of copies for
+   * which the removal was planned; if the volume should have more by now, the copy stays.
    */
-  async remove(id: string): Promise<void> {
-    const update = removeCopy(this.primary, id);
+  async remove(id: string, { wanted = Infinity } = {}): Promise<void> {
+    const removal = removeCopy(this.primary, id);
+    const update: Update = (current) =>
+      (current.mirroring?.wanted ?? 1) > wanted ? undefined : removal(current);
     const inSync = () => mirrorsInSync(this.value).map(({ id }) => id);
     // If the volume is not mounted or the copy is not in sync, no writes go to the copy, so just remove it
     // from the volume's register (its replicated state). Do not take the lock here: a mount in progress calls
