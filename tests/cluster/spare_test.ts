@@ -85,7 +85,7 @@ Deno.test("copies: 2 alone confirms each write on two nodes, and keeps a spare",
   await step("a spare that is wanted again stays, although its removal has begun", async () => {
     const copyIds = () => register("notes")!.mirroring!.copies.map(({ id }) => id);
     const before = copyIds(), { change } = registers;
-    let removal: Promise<unknown> | undefined;
+    let removal: ReturnType<typeof change> | undefined;
     using stack = new DisposableStack();
     stack.defer(() => registers.change = change);
     registers.change = (known, update) => {
