@@ -1,12 +1,12 @@
 /** The short form of the model-based test. See docs/development/testing.md. */
 import assert from "node:assert/strict";
-import { ModelCluster } from "./cluster.ts";
-import { play } from "./play.ts";
-import { formatSequence, randomSequence } from "./sequence.ts";
+import { ModelCluster } from "../model/cluster.ts";
+import { play } from "../model/play.ts";
+import { formatSequence, randomSequence } from "../model/sequence.ts";
 
 /** One mirrored project that is restored after `down -v`, and one with a copied data file and a failed update. Choose new seeds if the commands change. */
 const SEEDS = [7207, 2280];
-/** Docker, power cuts and a failing restore take too long for the gate. */
+/** Docker, power cuts and a failing restore take too long for this short form. */
 const WITHOUT = /compose|docker|reboots|dies|shut-down|power-cut|before-rename/;
 const STEPS = 8;
 

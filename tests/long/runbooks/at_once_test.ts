@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { LiveAgent } from "../support/live_agent.ts";
-import { COMMAND_RUNBOOKS } from "./commands.ts";
-import { FILE_RUNBOOKS } from "./files.ts";
-import { follow, loadBox } from "./runbook.ts";
+import { LiveAgent } from "../../e2e/support/live_agent.ts";
+import { COMMAND_RUNBOOKS } from "../../e2e/runbooks/commands.ts";
+import { FILE_RUNBOOKS } from "../../e2e/runbooks/files.ts";
+import { follow, loadBox } from "../../e2e/runbooks/runbook.ts";
 
 /** Those that only real containers can show. */
 const SELECTED = [
