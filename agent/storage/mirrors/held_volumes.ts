@@ -184,6 +184,7 @@ export class HeldVolumes implements AsyncDisposable {
   }
 
   #forget(volume: HeldVolume): void {
+    volume.mount.retire();
     const ending = volume.end().finally(() => this.#ending.delete(ending));
     this.#ending.add(ending);
     if (this.#volumes.get(volume.mount.name) === volume) this.#volumes.delete(volume.mount.name);

@@ -108,6 +108,8 @@ export class VolumeMount {
    */
   #isUninterrupted = false;
   #hasAnnouncedFetch = false;
+  /** See {@linkcode retire}. */
+  #isRetired = false;
   /**
    * The error of the latest mount attempt if it failed for too few copies or lack of space, and when to
    * retry.
@@ -191,9 +193,21 @@ export class VolumeMount {
    * majority, or if this node is no longer the volume's primary.
    */
   async change(update: Update): Promise<Register> {
-    const value = await this.#context.registers.change(this.value, update);
-    if (!isPrimary(this.primary, value)) throw this.#unavailable("it no longer belongs to this node");
+    const unlessRetired: Update = (current) => this.#isRetired ? undefined : update(current);
+    const value = await this.#context.registers.change(this.value, unlessRetired);
+    if (this.#isRetired || !isPrimary(this.primary, value)) {
+      throw this.#unavailable("it no longer belongs to this node");
+    }
     return value;
+  }
+
+  /**
+   * If the volume has another primary, lets every further {@linkcode change} fail, even after the volume has
+   * returned to this copy. Another object mounts it then, and a mount that still runs here would replace that
+   * mount's id in the lineage. All copies would then count as diverged.
+   */
+  retire(): void {
+    this.#isRetired ||= !isPrimary(this.primary, this.value);
   }
 
   /**
