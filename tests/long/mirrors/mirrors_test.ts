@@ -155,7 +155,8 @@ Deno.test("a volume is converted, grown, moved, repaired and converted back", as
   });
   await scene.step(t, "two copies outvote a damaged one", async () => {
     const [, mirror] = await scene.inSync(3);
-    await damage(filesOf(mirror)[0]);
+    // The other file belongs to the empty volume that the image declares.
+    await damage(filesOf(mirror).sort((a, b) => Deno.statSync(b).blocks! - Deno.statSync(a).blocks!)[0]);
     assert.match((await n1.cli(["volume", "compare", "notes"])).out, RegExp(`${mirror.name} differs in 1 `));
     await scene.inSync(3);
     await n1.ok("volume", "compare", "notes");
