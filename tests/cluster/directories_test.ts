@@ -11,6 +11,8 @@ import { clientOf, startNodes, type TestNode } from "./nodes.ts";
 
 const SPAWN = "cluster.services.api.ClusterService/Spawn";
 const HEALTH = { test: ["CMD", "true"] };
+/** States of a container that has exited, before and after its task is deleted. */
+const EXITED = ["stopped", "no-task"];
 
 /** Reads a stream of events. Returns the details and warnings of its plan, and its outcome. */
 async function follow(stream: AsyncIterable<RolloutEvent>) {
@@ -40,7 +42,7 @@ function shop(...services: JsonObject[]) {
  */
 async function containers(nodes: readonly TestNode[]): Promise<string[]> {
   const lists = nodes.map(async ({ name, engine }) =>
-    (await engine.list()).filter(({ image, status }) => image !== "db:broken" || status !== "stopped")
+    (await engine.list()).filter(({ image, status }) => image !== "db:broken" || !EXITED.includes(status))
       .map(({ image }) => `${image} on ${name}`)
   );
   return (await Promise.all(lists)).flat().sort();
