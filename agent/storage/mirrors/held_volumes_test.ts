@@ -5,7 +5,7 @@ import type { Register, Update } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
 import { HeldVolumes } from "./held_volumes.ts";
 
-Deno.test("a mount from before a takeover changes nothing once the volume has returned", async () => {
+Deno.test("a change from before a takeover fails, even if the volume has returned", async () => {
   let value = { id: "v", name: "data", holder: "a", copyId: "c", epoch: 1, mirroring: PLAIN } as Register;
   const majority = Promise.withResolvers<void>();
   await using held = new HeldVolumes(fake<MirrorContext>({

@@ -202,9 +202,11 @@ export class VolumeMount {
   }
 
   /**
-   * If the volume has another primary, lets every further {@linkcode change} fail, even after the volume has
-   * returned to this copy. Another object mounts it then, and a mount that still runs here would replace that
-   * mount's id in the lineage. All copies would then count as diverged.
+   * Makes every further {@linkcode change} fail. Does nothing while this copy is still the primary, because a
+   * clean unmount needs a change.
+   *
+   * If the volume returns to this copy, a new `VolumeMount` mounts it. An unfinished mount of this one must not
+   * record its own id as the current mount, or all copies would count as diverged after a crash.
    */
   retire(): void {
     this.#isRetired ||= !isPrimary(this.primary, this.value);
