@@ -79,7 +79,9 @@ export class HeldVolumes implements AsyncDisposable {
   follow({ name, mirroring }: Register): void {
     if (mirroring === undefined || this.find(name) !== undefined) return;
     const known = this.#volumes.get(name);
-    if (known !== undefined && !known.mount.isOpen && !known.isLeaving) this.#forget(known);
+    if (known === undefined) return;
+    if (known.mount.isOpen || known.isLeaving) known.mount.endTerm({ isFinal: false });
+    else this.#forget(known);
   }
 
   /** Force-unmounts a volume. Implements `MirroredVolumes.close`. */
@@ -184,7 +186,7 @@ export class HeldVolumes implements AsyncDisposable {
   }
 
   #forget(volume: HeldVolume): void {
-    volume.mount.retire();
+    volume.mount.endTerm({ isFinal: true });
     const ending = volume.end().finally(() => this.#ending.delete(ending));
     this.#ending.add(ending);
     if (this.#volumes.get(volume.mount.name) === volume) this.#volumes.delete(volume.mount.name);

@@ -1,31 +1,93 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../tests/support/fake.ts";
 import { PLAIN } from "../volumes/core/mirroring.ts";
-import type { Register, Update } from "../volumes/core/register.ts";
+import type { MirrorCopy, Register, Update } from "../volumes/core/register.ts";
+import { BEING_SENT } from "../volumes/volume_copies.ts";
 import type { MirrorContext } from "./context.ts";
 import { HeldVolumes } from "./held_volumes.ts";
 
-Deno.test("a change from before a takeover fails, even if the volume has returned", async () => {
-  let value = { id: "v", name: "data", holder: "a", copyId: "c", epoch: 1, mirroring: PLAIN } as Register;
-  const majority = Promise.withResolvers<void>();
-  await using held = new HeldVolumes(fake<MirrorContext>({
+const REPLACED = /no longer belongs to this node/;
+const COPIES: MirrorCopy[] = [
+  { id: "c", nodeId: "a", nodeName: "a", isInSync: true },
+  { id: "d", nodeId: "b", nodeName: "b", isInSync: true },
+];
+
+const nextEpoch: Update = (current) => ({ ...current, epoch: current.epoch + 1 });
+
+/** Returns node "a" as the primary of a volume. Its changes and unmounts wait for `resume`. */
+function stalledPrimary({ isLeaving }: { isLeaving: boolean }) {
+  const mirroring = { ...PLAIN, wanted: 2, copies: COPIES, isClean: false };
+  let value = { id: "v", name: "data", holder: "a", copyId: "c", epoch: 1, mirroring } as Register;
+  value.voters = [];
+  const resumed = Promise.withResolvers<void>();
+  const unmounting = Promise.withResolvers<void>();
+  const copy = {
+    primary: {
+      check: () => Promise.resolve({ kind: "serving" as const, peers: ["d"], stalled: [] }),
+      unmount() {
+        unmounting.resolve();
+        return resumed.promise.then(() => true);
+      },
+    },
+    mirror: { inspect: () => Promise.resolve({}) },
+  };
+  const held = new HeldVolumes(fake<MirrorContext>({
     nodeId: "a",
     groups: { own: () => value.holder === "a" ? value : undefined },
-    directories: { hasJoined: true, reserved: new Map() },
+    directories: { hasJoined: true, reserved: new Map(isLeaving ? [["data", BEING_SENT]] : []) },
     manager: { list: () => [] },
+    files: { has: () => Promise.resolve(true), get: () => copy },
     registers: {
       records: { get: () => value },
       change: (_known: Register, update: Update) =>
-        majority.promise.then(() => value = update(value) ?? value),
+        resumed.promise.then(() => value = update(value) ?? value),
     },
     store: { path: () => "/volumes/data", dataPath: () => "/volumes/data/_data" },
   }));
-  const nextEpoch: Update = (current) => ({ ...current, epoch: current.epoch + 1 });
-  const late = held.find("data")!.mount.change(nextEpoch);
-  held.follow(value = { ...value, holder: "b", copyId: "d" });
-  held.follow(value = { ...value, holder: "a", copyId: "c" });
-  majority.resolve();
-  await assert.rejects(late, /no longer belongs to this node/);
-  assert.equal(value.epoch, 1);
-  assert.equal((await held.find("data")!.mount.change(nextEpoch)).epoch, 2);
-});
+  const { mount } = held.find("data")!;
+  mount.directory.isMarkedAsMirrored = () => Promise.resolve(true);
+  mount.directory.dropMountPoint = () => Promise.resolve();
+  return {
+    held,
+    mount,
+    unmounting: unmounting.promise,
+    resume: resumed.resolve,
+    takeOverAndReturn() {
+      held.follow(value = { ...value, holder: "b", copyId: "d" });
+      held.follow(value = { ...value, holder: "a", copyId: "c" });
+    },
+    [Symbol.asyncDispose]: () => held[Symbol.asyncDispose](),
+  };
+}
+
+for (const isLeaving of [false, true]) {
+  const volume = isLeaving ? "a moving volume" : "a volume";
+
+  Deno.test(`a change from before a takeover fails, even if ${volume} has returned`, async () => {
+    await using node = stalledPrimary({ isLeaving });
+    const late = node.mount.change(nextEpoch);
+    node.takeOverAndReturn();
+    node.resume();
+    await assert.rejects(late, REPLACED);
+    assert.equal(node.mount.value.epoch, 1);
+    assert.equal((await node.held.find("data")!.mount.change(nextEpoch)).epoch, 2);
+  });
+
+  Deno.test(`an unmount from before a takeover does not mark ${volume} as clean`, async () => {
+    await using node = stalledPrimary({ isLeaving });
+    const late = node.mount.close();
+    await node.unmounting;
+    node.takeOverAndReturn();
+    node.resume();
+    await assert.rejects(late, REPLACED);
+    assert.equal(node.mount.value.mirroring!.isClean, false);
+  });
+
+  Deno.test(`a takeover cancels the copying that a mount of ${volume} waits for`, async () => {
+    await using node = stalledPrimary({ isLeaving });
+    const canceled = new AbortController();
+    node.mount.filling = { mirror: COPIES[1], ratio: 0, canceled };
+    node.takeOverAndReturn();
+    assert.throws(() => canceled.signal.throwIfAborted(), REPLACED);
+  });
+}

@@ -65,6 +65,8 @@ const NO_SPACE_MS = 30_000;
  */
 const REOPEN_MS = 15_000;
 
+const REPLACED = "it no longer belongs to this node";
+
 /** Thrown if a volume cannot accept writes until it has more usable copies. */
 export class CopiesMissingError extends RuntimeError {}
 
@@ -108,8 +110,8 @@ export class VolumeMount {
    */
   #isUninterrupted = false;
   #hasAnnouncedFetch = false;
-  /** See {@linkcode retire}. */
-  #isRetired = false;
+  /** Aborted when another copy becomes the primary. See {@linkcode endTerm}. */
+  #term = new AbortController();
   /**
    * The error of the latest mount attempt if it failed for too few copies or lack of space, and when to
    * retry.
@@ -193,23 +195,26 @@ export class VolumeMount {
    * majority, or if this node is no longer the volume's primary.
    */
   async change(update: Update): Promise<Register> {
-    const unlessRetired: Update = (current) => this.#isRetired ? undefined : update(current);
-    const value = await this.#context.registers.change(this.value, unlessRetired);
-    if (this.#isRetired || !isPrimary(this.primary, value)) {
-      throw this.#unavailable("it no longer belongs to this node");
-    }
+    const term = this.#term.signal;
+    const withinTerm: Update = (current) => term.aborted ? undefined : update(current);
+    const value = await this.#context.registers.change(this.value, withinTerm);
+    if (term.aborted || !isPrimary(this.primary, value)) throw this.#unavailable(REPLACED);
     return value;
   }
 
   /**
-   * Makes every further {@linkcode change} fail. Does nothing while this copy is still the primary, because a
-   * clean unmount needs a change.
+   * Makes the running changes and procedures fail, even if the volume returns to this copy, because what they
+   * know about the copies is outdated. A mount would otherwise record an old version in the lineage, and all
+   * copies would count as diverged after a crash. With `isFinal`, later ones fail too, because another object
+   * will mount the volume.
    *
-   * If the volume returns to this copy, a new `VolumeMount` mounts it. An unfinished mount of this one must not
-   * record its own id as the current mount, or all copies would count as diverged after a crash.
+   * Does nothing while this copy is still the primary, because a clean unmount needs a change.
    */
-  retire(): void {
-    this.#isRetired ||= !isPrimary(this.primary, this.value);
+  endTerm({ isFinal }: { isFinal: boolean }): void {
+    if (isPrimary(this.primary, this.value)) return;
+    this.#term.abort(this.#unavailable(REPLACED));
+    this.#cancelCopying(REPLACED);
+    if (!isFinal) this.#term = new AbortController();
   }
 
   /**
@@ -701,9 +706,9 @@ export class VolumeMount {
     }
   }
 
-  #cancelCopying(): void {
+  #cancelCopying(reason = "it was unmounted"): void {
     for (const each of [this.fetching?.canceled, this.filling?.canceled]) {
-      each?.abort(this.#unavailable("it was unmounted"));
+      each?.abort(this.#unavailable(reason));
     }
   }
 
@@ -730,9 +735,11 @@ export class VolumeMount {
    * the procedure returns a reason why writes must wait.
    */
   async #run<T>(procedure: Procedure<T>, { isCleared = false } = {}): Promise<T> {
+    const term = this.#term.signal;
     let step = procedure.next();
     while (!step.done) {
       if (step.value.kind === "change" && !isCleared) await this.#requireCleared(step.value.update);
+      term.throwIfAborted();
       const result = await this.#perform(step.value).catch((error) => {
         if (!(error instanceof PeerError)) throw error;
         this.#context.log.warn("a mirror has failed", { volume: this.name, reason: reasonOf(error) });
