@@ -43,7 +43,10 @@ export function copyService(
     const base = copy?.register && plain(copy.register);
     if (!isRegister(base)) throw cannot("use a copy", "invalid", "its register is malformed");
     await registers.vote({ base });
-    return registers.records.get(base.id)!;
+    const value = registers.records.get(base.id)!;
+    // A new primary can write to this node's copy before gossip reports the takeover.
+    held.follow(value);
+    return value;
   };
   const outdated = ({ name }: Register) =>
     refusal(name, { action: "mirror", reason: "the caller is not its primary, or has removed this mirror" });

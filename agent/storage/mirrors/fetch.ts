@@ -63,6 +63,7 @@ export class Fetch {
     const { signal } = scope;
     if (isDisputed(mount.value, id)) {
       const isEqual = !await this.#isBlank() && await this.#keepUnlessEqual(signal);
+      signal.throwIfAborted();
       await mount.change(continueFrom(mount.primary, id));
       if (isEqual) return;
     }
@@ -83,6 +84,7 @@ export class Fetch {
       if (!(error instanceof CopiesDifferError)) throw error;
     }
     await this.#requireSpace(signal);
+    signal.throwIfAborted();
     const { value, primary } = this.#mount;
     const file = this.#context.files.list().find(({ id }) => id === primary.copyId)!;
     await setAside(this.#context, { file, value, hasDiverged: true });

@@ -1,24 +1,29 @@
 import assert from "node:assert/strict";
+import type { HandlerContext } from "@connectrpc/connect";
+import type { CopyReference } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { PLAIN } from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register, Update } from "../volumes/core/register.ts";
 import { BEING_SENT } from "../volumes/volume_copies.ts";
 import type { MirrorContext } from "./context.ts";
+import { copyService } from "./copy_service.ts";
 import { HeldVolumes } from "./held_volumes.ts";
 
 const REPLACED = /no longer belongs to this node/;
 const COPIES: MirrorCopy[] = [
-  { id: "c", nodeId: "a", nodeName: "a", isInSync: true },
-  { id: "d", nodeId: "b", nodeName: "b", isInSync: true },
+  { id: "c".repeat(16), nodeId: "a", nodeName: "a", isInSync: true },
+  { id: "d".repeat(16), nodeId: "b", nodeName: "b", isInSync: true },
 ];
+const ON_A = { holder: "a", copyId: COPIES[0].id };
+const ON_B = { holder: "b", copyId: COPIES[1].id };
 
 const nextEpoch: Update = (current) => ({ ...current, epoch: current.epoch + 1 });
 
 /** Returns node "a" as the primary of a volume. Its changes and unmounts wait for `resume`. */
 function stalledPrimary({ isLeaving }: { isLeaving: boolean }) {
   const mirroring = { ...PLAIN, wanted: 2, copies: COPIES, isClean: false };
-  let value = { id: "v", name: "data", holder: "a", copyId: "c", epoch: 1, mirroring } as Register;
-  value.voters = [];
+  const voters = [{ id: "voter", nodeId: "a" }];
+  let value = { id: "f".repeat(16), name: "data", ...ON_A, epoch: 1, mirroring, voters } as Register;
   const resumed = Promise.withResolvers<void>();
   const unmounting = Promise.withResolvers<void>();
   const copy = {
@@ -31,31 +36,35 @@ function stalledPrimary({ isLeaving }: { isLeaving: boolean }) {
     },
     mirror: { inspect: () => Promise.resolve({}) },
   };
-  const held = new HeldVolumes(fake<MirrorContext>({
+  const context = fake<MirrorContext>({
     nodeId: "a",
     groups: { own: () => value.holder === "a" ? value : undefined },
     directories: { hasJoined: true, reserved: new Map(isLeaving ? [["data", BEING_SENT]] : []) },
     manager: { list: () => [] },
-    files: { has: () => Promise.resolve(true), get: () => copy },
+    files: { has: () => Promise.resolve(true), get: () => copy, refusal: () => Promise.resolve("no room") },
     registers: {
       records: { get: () => value },
+      vote: ({ base }) => Promise.resolve({ chosen: value = base }),
       change: (_known: Register, update: Update) =>
         resumed.promise.then(() => value = update(value) ?? value),
     },
     store: { path: () => "/volumes/data", dataPath: () => "/volumes/data/_data" },
-  }));
+  });
+  const held = new HeldVolumes(context);
   const { mount } = held.find("data")!;
   mount.directory.isMarkedAsMirrored = () => Promise.resolve(true);
   mount.directory.dropMountPoint = () => Promise.resolve();
   return {
+    context,
     held,
     mount,
     unmounting: unmounting.promise,
     resume: resumed.resolve,
     takeOverAndReturn() {
-      held.follow(value = { ...value, holder: "b", copyId: "d" });
-      held.follow(value = { ...value, holder: "a", copyId: "c" });
+      held.follow(value = { ...value, ...ON_B });
+      held.follow(value = { ...value, ...ON_A });
     },
+    giveBack: () => held.follow(value = { ...value, ...ON_A }),
     [Symbol.asyncDispose]: () => held[Symbol.asyncDispose](),
   };
 }
@@ -91,3 +100,16 @@ for (const isLeaving of [false, true]) {
     assert.throws(() => canceled.signal.throwIfAborted(), REPLACED);
   });
 }
+
+Deno.test("a change fails after a takeover that only the new primary's call has reported", async () => {
+  await using node = stalledPrimary({ isLeaving: false });
+  const service = copyService(node.context, fake({ held: node.held }));
+  const late = node.mount.change(nextEpoch);
+  const copy = { id: ON_A.copyId, register: { ...node.mount.value, ...ON_B } } as CopyReference;
+  const call = fake<HandlerContext>({ values: { get: () => ({ nodeId: "b" }) as never } });
+  await assert.rejects(async () => await service.create(copy, call), /no room/);
+  node.giveBack();
+  node.resume();
+  await assert.rejects(late, REPLACED);
+  assert.equal(node.mount.value.epoch, 1);
+});

@@ -203,10 +203,10 @@ export class VolumeMount {
   }
 
   /**
-   * Makes the running changes and procedures fail, even if the volume returns to this copy, because what they
-   * know about the copies is outdated. A mount would otherwise record an old version in the lineage, and all
-   * copies would count as diverged after a crash. With `isFinal`, later ones fail too, because another object
-   * will mount the volume.
+   * Makes the running changes and procedures fail, and cancels a fetch or fill. What they know about the copies
+   * is outdated, even if the volume returns to this copy. A mount would otherwise record an old version in the
+   * lineage, and all copies would count as diverged after a crash. With `isFinal`, later changes and procedures
+   * fail too, because another object will mount the volume.
    *
    * Does nothing while this copy is still the primary, because a clean unmount needs a change.
    */
@@ -583,6 +583,8 @@ export class VolumeMount {
     // A mirror that is needed for `min_copies` cannot be dropped later, so a bad link to it would block the
     // volume's writes.
     const lossy = minCopies > 1 && refused === undefined ? await this.#lossyNodes() : [];
+    // The procedure first closes this copy's export, through which a new primary may be writing by now.
+    if (!isPrimary(this.primary, this.value)) throw this.#unavailable(REPLACED);
     await this.#run(
       mount(this.primary, {
         isUsable: ({ nodeId }) => nodes.canStore(nodeId) && !lossy.includes(nodeId),
@@ -800,8 +802,11 @@ export class VolumeMount {
   }
 
   async #mountCopy(mirrors: readonly MirrorCopy[], identity: MountIdentity): Promise<void> {
+    const term = this.#term.signal;
     const peers = mirrors.map((each) => this.peer(each));
-    await this.copy.primary.mount(peers, identity, await this.journaling.options());
+    const options = await this.journaling.options();
+    term.throwIfAborted();
+    await this.copy.primary.mount(peers, identity, options);
   }
 
   /**
