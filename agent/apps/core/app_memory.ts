@@ -93,6 +93,13 @@ export class AppMemory {
     return this.#first.getOrInsert(observation, value);
   }
 
+  /** Returns whether the named event is happening, or was in an earlier reconciliation that asked for it. */
+  hasHappened(event: string, isHappening: boolean): boolean {
+    if (!isHappening && !this.#first.has(event)) return false;
+    this.first(event, 0);
+    return true;
+  }
+
   /** Returns for how long the named condition has been true without interruption, in milliseconds. */
   holds(condition: string, nowMs: number): number {
     // Never use a start time in the future, which is possible if the clock was set back.

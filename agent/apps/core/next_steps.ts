@@ -257,10 +257,14 @@ function keep(
   const unstarted = isPartial(rollout.serving)
     ? desired.map(({ id }) => id).filter((id) => !rollout.servingIds.includes(id))
     : [];
+  const returned = returnedIds(situation);
   for (const replica of desired) {
     const { id } = replica;
     if (instances.has(id) || hasCompleted(situation, id) || staysDown(situation, id)) continue;
     const isHalted = rollout.halted.some((each) => each.id === id);
+    // If a replica disappears again after its rollback, a rollout whose records have not arrived yet may have
+    // stopped it.
+    if (returned.includes(id) && !memory.hasHeld(`missing ${id}`, ARRIVAL_MS, nowMs)) continue;
     if (isHalted && mayBeOutdated) continue;
     if (replica.node !== undefined && !isDue(situation, replica)) continue;
     const isNew = unstarted.includes(id);
@@ -305,6 +309,15 @@ function keep(
     }
   }
   return steps;
+}
+
+/** Returns the ids of the replicas that a rollout has stopped, and that this node has seen run again since. */
+function returnedIds({ rollout, instances, memory }: Situation): string[] {
+  return rollout.halted.filter(({ id, generation }) => {
+    const state = instances.get(id)?.workload;
+    const isBack = state !== undefined && state.generation > generation && isRunning(state);
+    return memory.hasHappened(`back ${id} ${generation}`, isBack);
+  }).map(({ id }) => id);
 }
 
 /** Returns whether a missing replica must not start, because an operator had stopped it or it had failed for good. */

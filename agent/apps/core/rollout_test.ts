@@ -584,6 +584,20 @@ Deno.test("an outdated rollback does not take the volume from a replica of a new
   assert.deepEqual(bench.running, ["db.1 v1"]);
 });
 
+Deno.test("a rolled-back replica that disappears is not started at once, as a newer rollout may have stopped it", () => {
+  const bench = deployed({ db: { image: "db:v1", volume: "data" } });
+  bench.deploy({ db: { image: "db:v1", volume: "data", command: "exit" } });
+  bench.advance(SETTLED_MS);
+  assert.deepEqual([bench.phase, bench.running], ["failed", ["db.1 v1"]]);
+  bench.log.length = 0;
+  bench.instances.clear();
+  bench.changed();
+  bench.advance(ARRIVAL_MS / 2);
+  assert.deepEqual(bench.log, []);
+  bench.advance(ARRIVAL_MS);
+  assert.deepEqual(bench.running, ["db.1 v1"]);
+});
+
 Deno.test("an application is updated while one of its replicas fails again and again", () => {
   const bench = deployed({ web: { image: "web:v1" }, worker: { image: "worker:v1" } });
   const worker = bench.instances.values().find(({ workload }) =>
