@@ -81,14 +81,13 @@ function relay(names: readonly [string, string], options: WireOptions): never {
     const nextMs = Math.min(...flights.map(([first]) => first?.dueMs ?? Infinity));
     const waitMs = Math.max(0, Math.min(MAX_WAIT_MS, Math.ceil(nextMs - performance.now())));
     libc.poll(polled.buffer, 2n, waitMs);
-    const nowMs = performance.now();
     for (const [i, socket] of sockets.entries()) {
       for (;;) {
         const length = Number(libc.recv(socket, buffer, BigInt(buffer.length), MSG_DONTWAIT));
         if (length <= 0) break;
         if (Math.random() * 100 < lossPercent || flights[i].length >= MAX_IN_FLIGHT) continue;
         const lastMs = flights[i].at(-1)?.dueMs ?? 0;
-        const dueMs = Math.max(lastMs, nowMs + delayMs + Math.random() * jitterMs);
+        const dueMs = Math.max(lastMs, performance.now() + delayMs + Math.random() * jitterMs);
         flights[i].push({ dueMs, frame: buffer.slice(0, length) });
       }
       while (flights[i].length > 0 && flights[i][0].dueMs <= performance.now()) {
