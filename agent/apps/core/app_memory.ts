@@ -93,7 +93,10 @@ export class AppMemory {
     return this.#first.getOrInsert(observation, value);
   }
 
-  /** Returns whether the named event is happening, or was in an earlier reconciliation that asked for it. */
+  /**
+   * Returns whether the named event is happening now or has happened before. The event is forgotten as soon as
+   * a reconciliation does not ask for it.
+   */
   hasHappened(event: string, isHappening: boolean): boolean {
     if (!isHappening && !this.#first.has(event)) return false;
     this.first(event, 0);
