@@ -28,7 +28,7 @@ function stalledPrimary({ isLeaving }: { isLeaving: boolean }) {
   const unmounting = Promise.withResolvers<void>();
   const copy = {
     primary: {
-      check: () => Promise.resolve({ kind: "serving" as const, peers: ["d"], stalled: [] }),
+      check: () => Promise.resolve({ kind: "serving" as const, peers: [ON_B.copyId], stalled: [] }),
       unmount() {
         unmounting.resolve();
         return resumed.promise.then(() => true);
@@ -92,7 +92,7 @@ for (const isLeaving of [false, true]) {
     assert.equal(node.mount.value.mirroring!.isClean, false);
   });
 
-  Deno.test(`a takeover cancels the copying that a mount of ${volume} waits for`, async () => {
+  Deno.test(`a takeover cancels the resync that ${volume} needs for min_copies`, async () => {
     await using node = stalledPrimary({ isLeaving });
     const canceled = new AbortController();
     node.mount.filling = { mirror: COPIES[1], ratio: 0, canceled };
