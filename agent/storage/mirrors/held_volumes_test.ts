@@ -41,6 +41,7 @@ function stalledPrimary({ isLeaving }: { isLeaving: boolean }) {
     groups: { own: () => value.holder === "a" ? value : undefined },
     directories: { hasJoined: true, reserved: new Map(isLeaving ? [["data", BEING_SENT]] : []) },
     manager: { list: () => [] },
+    nodes: { isRevoked: () => false },
     files: { has: () => Promise.resolve(true), get: () => copy, refusal: () => Promise.resolve("no room") },
     registers: {
       records: { get: () => value },
@@ -64,9 +65,27 @@ function stalledPrimary({ isLeaving }: { isLeaving: boolean }) {
       held.follow(value = { ...value, ...ON_B });
       held.follow(value = { ...value, ...ON_A });
     },
+    takeOver: () => held.follow(value = { ...value, ...ON_B }),
     giveBack: () => held.follow(value = { ...value, ...ON_A }),
     [Symbol.asyncDispose]: () => held[Symbol.asyncDispose](),
   };
+}
+
+/** Returns node "a" as the primary of an unmounted volume with an outdated mirror. `steps` lists what a mount has done. */
+async function unmountedPrimary({ isLeaving }: { isLeaving: boolean }) {
+  const node = stalledPrimary({ isLeaving });
+  const { context, mount } = node;
+  const steps: string[] = [];
+  node.resume();
+  const copies = [COPIES[0], { ...COPIES[1], isInSync: false }];
+  await mount.change((current) => ({ ...current, mirroring: { ...current.mirroring!, copies } }));
+  context.files.closeExport = () => Promise.resolve(void steps.push("closed the export"));
+  mount.copy.primary.mount = () => Promise.resolve(void steps.push("mounted"));
+  mount.copy.primary.check = () => Promise.resolve({ kind: "unmounted" });
+  mount.copy.primary.hasErrors = () => Promise.resolve(false);
+  mount.directory.isPlain = () => Promise.resolve(false);
+  mount.directory.dropPlain = () => Promise.resolve();
+  return { ...node, steps };
 }
 
 for (const isLeaving of [false, true]) {
@@ -90,6 +109,23 @@ for (const isLeaving of [false, true]) {
     node.resume();
     await assert.rejects(late, REPLACED);
     assert.equal(node.mount.value.mirroring!.isClean, false);
+  });
+
+  Deno.test(`a mount from before a takeover leaves the export of ${volume} open`, async () => {
+    await using node = await unmountedPrimary({ isLeaving });
+    node.mount.directory.dropPlain = () => Promise.resolve(node.takeOver());
+    await assert.rejects(node.mount.open(), REPLACED);
+    assert.deepEqual(node.steps, []);
+  });
+
+  Deno.test(`a mount from before a takeover fails, even if ${volume} has returned`, async () => {
+    await using node = await unmountedPrimary({ isLeaving });
+    node.mount.journaling.options = () => {
+      node.takeOverAndReturn();
+      return Promise.resolve({ dataMode: "ordered", journaledPaths: [] });
+    };
+    await assert.rejects(node.mount.open(), REPLACED);
+    assert.deepEqual(node.steps, ["closed the export"]);
   });
 
   Deno.test(`a takeover cancels the resync that ${volume} needs for min_copies`, async () => {
