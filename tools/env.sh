@@ -1,14 +1,14 @@
 # Sourced by the other scripts: sets the repository root, pinned versions, and a PATH that prefers .tools.
 # shellcheck shell=bash disable=SC2034 # those scripts use the variables
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd -P)
-deno_version=2.9.6
+deno_version=2.9.11
 # The bundler of that version of Deno, and its folder in Deno's cache.
 esbuild_version=0.25.5
 esbuild_folder=dl/esbuild-0.25.5-1
 # SHA-256 of the executables in the npm packages @deno/linux-ARCH-glibc and @esbuild/linux-ARCH.
-x64_deno_sha256=bceb5b6a6239b0b010418406d8c77a508f67cf4337d94288f1c19fe71304aab0
+x64_deno_sha256=29322b3aac096ca2704b6b21f4e6fd69be21aff07d87a0d4191ff209563c038d
 x64_esbuild_sha256=3331e0b23c99d93d9a39e436a4838de40ca1c95ac3bcbd9874ba169d8545b634
-arm64_deno_sha256=d08d392418df53f4e6e88a08909c0e1bccbf9adcead7232df72b6ad6075ec416
+arm64_deno_sha256=3310880878caa962b4d1cc16fdd4800518903ba3dbb294b448e96a45835333e1
 arm64_esbuild_sha256=d6d656d9326ce1c55c01f73604a3cffda35c63cce60016e9ed795ac91cd1e67d
 if [ "$(uname -s)" != Linux ]; then
   echo "${0##*/}: Hypercore is built and run on Linux, and this is $(uname -s). Use a server or a virtual machine with Debian 12 or 13." >&2
