@@ -71,10 +71,10 @@ export const TAG = {
 } as const;
 
 /**
- * Rises with each release that adds a feature that all members must support before it can be used. Level 1
- * added Docker's socket and network shares, and level 2 the spare copy of a mirrored volume and sealed labels.
+ * Rises with each release that adds a feature that all members must support before it can be used. Release
+ * 0.6.0 announces 2.
  */
-export const FEATURE_LEVEL = 2;
+export const FEATURE_LEVEL = 3;
 
 /** Protocol version that this agent announces in the tag {@linkcode TAG.protocol}. */
 export const PROTOCOL_VERSION = String(FORMATS.protocol);
