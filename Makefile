@@ -4,8 +4,10 @@ UNITDIR ?= /etc/systemd/system
 DESTDIR ?=
 # What test-long runs: folders or files of tests/long/. Only the command line sets it, not the environment.
 NAME =
+# The commit with which test-changed compares the files.
+SINCE = HEAD
 
-.PHONY: build compile release demo demo-stop test test-system test-long test-machine bench install uninstall clean
+.PHONY: build compile release demo demo-stop test test-changed test-system test-long test-machine bench install uninstall clean
 
 build:
 	@tools/setup.sh build && tools/build.sh
@@ -24,6 +26,9 @@ demo-stop:
 
 test:
 	@tools/test.sh unit
+
+test-changed:
+	@tools/test.sh changed "$(SINCE)"
 
 test-system:
 	@tools/test.sh system

@@ -1,10 +1,12 @@
 /**
- * Runs one tier of tests, for tools/test.sh: `unit [REASON]`, `system` or `long [NAME…]`. REASON says why the story cannot run here.
+ * Runs one tier of tests, for tools/test.sh: `unit [REASON]`, `changed COMMIT`, `system` or `long [NAME…]`.
+ * REASON says why the story cannot run here.
  *
  * @module
  */
 import { availableParallelism } from "node:os";
 import { PORT_CLAIMS } from "../support/free_port.ts";
+import { affectedFiles, changedFiles } from "./changed_tests.ts";
 import type { Job } from "./jobs.ts";
 import { runLong } from "./long_tests.ts";
 import { systemGroups, unitGroups } from "./plans.ts";
@@ -31,7 +33,9 @@ async function runGate(): Promise<boolean> {
   Deno.env.set(PORT_CLAIMS, await Deno.makeTempDir({ dir: logDir, prefix: "ports-" }));
   const run = new TestRun({ logDir, print: console.log, signal: interrupted.signal }),
     bundle = `${logDir}/bundle`;
-  await (tier === "unit" ? runUnit(run, { bundle, obstacle: rest[0] }) : runSystem(run, bundle));
+  if (tier === "unit") await runUnit(run, { bundle, obstacle: rest[0] });
+  else if (tier === "changed") await runChanged(run, rest[0]);
+  else await runSystem(run, bundle);
   if (run.hasFailed) console.log(`The whole output is in ${logDir}.`);
   else await Deno.remove(logDir, { recursive: true });
   run.report();
@@ -62,6 +66,15 @@ async function runUnit(
   if (obstacle) return run.skip(title, obstacle);
   Deno.env.set("HYPERCORE_BUNDLE", bundle);
   await run.stage(title, { jobs: [{ files: filesOf("story") }], concurrency: ONE_PER_CORE });
+}
+
+async function runChanged(run: TestRun, since: string): Promise<void> {
+  const paths = [...sourceFiles(), ...sourceFiles(".tsx")];
+  const sources = new Map(paths.map((path) => [path, Deno.readTextFileSync(path)]));
+  const affected = affectedFiles(changedFiles(since), sources);
+  const files = filesOf("unit").filter((file) => affected.has(file));
+  console.log(`Files of unit tests that the changes since ${since} affect: ${files.length}`);
+  await run.stage("unit tests", { jobs: jobsOf(unitGroups(files)), concurrency: ONE_PER_CORE });
 }
 
 async function runSystem(run: TestRun, bundle: string): Promise<void> {

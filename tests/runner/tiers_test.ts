@@ -36,13 +36,10 @@ Deno.test("the listed names of long tests run each file of tests/long/ once", ()
 Deno.test("a long test is a folder, a file or a script, and gets its packages first", () => {
   const visitors = "tests/long/updates/visitors_test.ts";
   for (const name of ["updates/visitors", "updates/visitors_test.ts", visitors]) {
-    assert.deepEqual(commandsOf(name), [["tools/setup.sh", "updates"], [
-      "deno",
-      "test",
-      "-A",
-      "--no-check",
-      visitors,
-    ]]);
+    assert.deepEqual(commandsOf(name), [
+      ["tools/setup.sh", "updates"],
+      ["deno", "test", "-A", "--no-check", visitors],
+    ]);
   }
   assert.deepEqual(commandsOf("updates/"), commandsOf("updates"));
   assert.deepEqual(commandsOf("soak"), [["tests/long/soak.sh"]]);
