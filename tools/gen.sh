@@ -8,6 +8,7 @@ export PATH="$PWD/.tools/node_modules/.bin:$PATH:$PWD/.tools/bin"
 generate() (
   cd proto
   buf generate -o "$1"
+  deno run --no-config --allow-read --allow-write ../tools/proto/narrow.ts "$1"/gen/{hypercore/v1,cluster/services/api}/*_pb.ts
   buf build --path hypercore --path cluster --exclude-imports -o '-#format=json' |
     deno run --no-config ../tools/proto/comments.ts >"$1/gen/comments.ts"
 )

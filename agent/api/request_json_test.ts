@@ -11,7 +11,7 @@ Deno.test("a request may spell its keys as in JSON or as in the .proto file", ()
     DeployRequestSchema,
     withTemplate({ image_ref: "a", milliCpus: 5 }),
   );
-  const { imageRef, milliCpus } = application!.services[1].template!;
+  const { imageRef, milliCpus } = application!.services[1].template;
   assert.deepEqual([imageRef, milliCpus], ["a", 5]);
 });
 

@@ -246,11 +246,10 @@ Deno.test("only an administrator takes over the version of a tag, and later revi
     "wiki",
     (await changes.deploy(wiki(2))).revision,
   )!;
-  assert.deepEqual([isWithheld, web.service!.template!.imageDigest, web.hostnames[web.replicaIds[0]]], [
-    false,
-    digest,
-    "0123456789ab",
-  ]);
+  assert.deepEqual(
+    [isWithheld, web.service.template.imageDigest, web.hostnames[web.replicaIds[0]]],
+    [false, digest, "0123456789ab"],
+  );
 });
 
 Deno.test("the plan of a changed password has no hash", async () => {
@@ -268,7 +267,7 @@ Deno.test("stored routes that are invalid refuse their paths, and are logged onc
   const store = new AppStore(await memoryStore(), { ...silentLog, warn: (text) => void warnings.push(text) });
   await changesOf(store).deploy(application([routed({ domain: "a.test", path: "/x" })]));
   const [{ value }] = store.revisions.list("shop");
-  value.services[0].service!.template!.routing!.routes[0].allow = ["nowhere"];
+  value.services[0].service.template.routing!.routes[0].allow = ["nowhere"];
   await store.revisions.add("shop", { key: "2-a", value }, []);
   // This revision has not arrived, so the one before it counts.
   await store.putRecord("shop", { ...store.record("shop")!, revision: "3-a" }, BY_CLUSTER);
@@ -279,7 +278,7 @@ Deno.test("stored routes that are invalid refuse their paths, and are logged onc
 });
 
 Deno.test("routes are left out of a check while another engine has one of their ports", () => {
-  const request = application([routed({})]).services[0].template!;
+  const request = application([routed({})]).services[0].template;
   assert.deepEqual([[8080], [443]].map((ports) => withoutPorts(request, ports).routing?.port), [
     80,
     undefined,
@@ -355,7 +354,7 @@ Deno.test("names of contents depend on a secret key, and stay the same for equal
     });
     const store = new AppStore(to);
     const { plan, revision } = await changesOf(store).deploy(shop);
-    const [{ record }] = store.revisions.get("shop", revision)!.services[0].service!.template!.files;
+    const [{ record }] = store.revisions.get("shop", revision)!.services[0].service.template.files;
     assert.equal(new TextDecoder().decode(to.open(to.get(record)!)), text);
     assert(!to.list("").some(({ key }) => key.includes(digest)));
     return { record, action: plan.changes[0].action };
@@ -410,7 +409,7 @@ Deno.test("a rollback returns to the last settings that have worked", async () =
   const rollback = async () => {
     await changes.rollback("shop", 0);
     await end("done");
-    return store.revisions.list("shop")[0].value.services[0].service!.template!.imageRef;
+    return store.revisions.list("shop")[0].value.services[0].service.template.imageRef;
   };
   await deploy("web:1", "done");
   await assert.rejects(changes.rollback("shop", 0), /no earlier revision with other settings/);

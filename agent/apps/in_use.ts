@@ -74,7 +74,7 @@ export function secretUsers({ core, schedules, apps }: Users): Map<string, strin
     // A service counts as using its secrets even while none of its replicas is running.
     for (const revision of [apps.record(application)?.revision, apps.rollout(application)?.value.serving]) {
       for (const { service } of apps.revisions.get(application, revision ?? "")?.services ?? []) {
-        add(`${application}/${service!.name}`, service!.template);
+        add(`${application}/${service.name}`, service.template);
       }
     }
   }

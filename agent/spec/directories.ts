@@ -45,7 +45,7 @@ export function dataPaths(request: Mounting): string[] {
  */
 export function unprotectedPaths(services: readonly Service[], settled: readonly string[]): string[] {
   const left = [...settled, ...services.flatMap(({ excludedFolders }) => excludedFolders)];
-  return [...new Set(services.flatMap(({ template }) => dataPaths(template!)))]
+  return [...new Set(services.flatMap(({ template }) => dataPaths(template)))]
     .filter((path) => !left.some((directory) => isWithin(path, directory)));
 }
 
@@ -163,7 +163,7 @@ export function probedPath(request: Pick<VmSpawnRequest, "replica" | "job">, pat
 
 /** Returns the mounts through which all replicas of a service write to the same data, if it has several. */
 export function commonWrites({ template, isGlobal }: Service): Mount[] {
-  const { mounts, onePerNode } = template!;
+  const { mounts, onePerNode } = template;
   return mounts.filter((mount) => {
     if (mount.readOnly) return false;
     if (mount.type === "volume") return !isGlobal && isVolumeName(mount.source);

@@ -36,7 +36,7 @@ export function nearest<T extends { path: string }>(path: string, directories: r
  * node.
  */
 export function withDirectoryVolumes(service: Service, directories: ManagedDirectoryList): Service {
-  const template = withManagedMounts(service.template!, service.isGlobal ? [] : directories);
+  const template = withManagedMounts(service.template, service.isGlobal ? [] : directories);
   return template === service.template ? service : { ...service, template };
 }
 

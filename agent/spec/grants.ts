@@ -25,7 +25,7 @@ export function groupGrants(
   grantsOf: (template: VmSpawnRequest) => string[],
 ): Grant[] {
   const needs = services.flatMap(({ name: service, template }) =>
-    grantsOf(template!).map((name) => ({ name, service }))
+    grantsOf(template).map((name) => ({ name, service }))
   );
   return Array.from(
     Map.groupBy(needs, ({ name }) => name),

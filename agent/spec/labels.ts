@@ -17,7 +17,7 @@ export const ALL_LABELS_HEADER = "hypercore-all-labels";
 
 /** Returns all labels of a service, including the private ones. */
 export function allLabels({ privateLabels, template }: Service): Record<string, string> {
-  return { ...privateLabels, ...template!.labels };
+  return { ...privateLabels, ...template.labels };
 }
 
 /** Returns a service with the selected labels in `privateLabels`, and all others in its template. */
@@ -25,7 +25,7 @@ export function withPrivateLabels(service: Service, isPrivate: (name: string) =>
   const all = Object.entries(allLabels(service));
   const labels = Object.fromEntries(all.filter(([name]) => !isPrivate(name)));
   const privateLabels = Object.fromEntries(all.filter(([name]) => isPrivate(name)));
-  return { ...service, template: { ...service.template!, labels }, privateLabels };
+  return { ...service, template: { ...service.template, labels }, privateLabels };
 }
 
 /** Returns the labels that the Docker socket shows for a service, or undefined if it must not list the service. */
@@ -49,7 +49,7 @@ export function hasProxyLabels(service: Service): boolean {
 
 /** Returns whether the cluster's own proxy serves domains or routes of a service. */
 export function hasRoutes({ template }: Service): boolean {
-  return template!.domains.length > 0 || template!.routing !== undefined;
+  return template.domains.length > 0 || template.routing !== undefined;
 }
 
 /** Returns whether a service has labels for Traefik or Caddy, and no domains or routes of the cluster's proxy. */

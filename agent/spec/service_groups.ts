@@ -56,7 +56,7 @@ export function writerCount(services: readonly Service[], volume: string): numbe
   return services
     .filter(({ isDisabled, template }) =>
       !isDisabled &&
-      template!.mounts.some(({ type, source, readOnly }) =>
+      template.mounts.some(({ type, source, readOnly }) =>
         type === "volume" && source === volume && !readOnly
       )
     )

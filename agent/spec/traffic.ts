@@ -21,7 +21,7 @@ export function expectsTraffic(request: VmSpawnRequest): boolean {
 
 /** Reports whether a service's settings, including labels for a proxy, lead traffic to it. */
 export function serviceExpectsTraffic(service: Service): boolean {
-  return expectsTraffic(service.template!) || hasProxyLabels(service);
+  return expectsTraffic(service.template) || hasProxyLabels(service);
 }
 
 /** Reports whether a service has one replica, and does not ask for an overlap with its successor. */

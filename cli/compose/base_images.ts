@@ -21,7 +21,7 @@ export function withBaseTags(
   { services, reaches }: { services: readonly ReadService[]; reaches: AccessCollector },
 ): ImageBuild[] {
   const tagged = builds.map((build) => {
-    const { section } = services.find(({ service }) => service.template!.imageRef === build.image)!;
+    const { section } = services.find(({ service }) => service.template.imageRef === build.image)!;
     const image = entryOf(section, "image");
     if (image === undefined) return build;
     const isOwn = (text: string) => parseImageName(text)?.name === parseImageName(textOf(image))?.name;

@@ -26,14 +26,14 @@ volumes:
 Deno.test("a Compose file becomes spawn requests of an application", async () => {
   const { application, noteTexts: notes } = await readFiles({ "compose.yaml": SHOP, ".env": "TAG=1.27" });
   assert.equal(application.name, "shop");
-  const [web, db] = application.services.map(({ template }) => template!);
+  const [web, db] = application.services.map(({ template }) => template);
   assert.equal(web.imageRef, "nginx:1.27");
   assert.deepEqual(web.ports, {});
   assert.deepEqual(web.ownPorts, []);
-  assert.deepEqual(web.publish.map(({ hostPort, protocol }) => [hostPort, protocol]), [[8080, "tcp"], [
-    53,
-    "udp",
-  ]]);
+  assert.deepEqual(web.publish.map(({ hostPort, protocol }) => [hostPort, protocol]), [
+    [8080, "tcp"],
+    [53, "udp"],
+  ]);
   // YAML has no decimal numbers with a zero at the end, thus 1.1 in Docker Compose too.
   assert.deepEqual(web.env, ["DATABASE=postgres://db/shop", "VERSION=1.1"]);
   assert.deepEqual(web.args, ["nginx", "-g", "daemon off;"]);
@@ -74,7 +74,7 @@ async function serviceOf(...lines: string[]) {
   });
   return {
     service,
-    template: service.template!,
+    template: service.template,
     notes: notes.filter((note) => note.startsWith("compose.yaml")),
   };
 }
@@ -100,12 +100,10 @@ Deno.test("limits and replicas have the same meaning in deploy and in the servic
     "  update_config: {order: stop-first}",
     "restart: always",
   );
-  assert.deepEqual([template.memory, template.cores, template.milliCpus, template.pidsLimit], [
-    1536,
-    1,
-    500,
-    20,
-  ]);
+  assert.deepEqual(
+    [template.memory, template.cores, template.milliCpus, template.pidsLimit],
+    [1536, 1, 500, 20],
+  );
   assert.deepEqual([template.memoryReservationBytes, template.restart], [104_857_600n, "on-failure:3"]);
   assert.deepEqual([service.replicas, service.stopFirst, template.constraints], [3, true, ["disk=ssd"]]);
   const short = await serviceOf(
@@ -115,11 +113,10 @@ Deno.test("limits and replicas have the same meaning in deploy and in the servic
     "mem_reservation: 100m",
     "scale: 0",
   );
-  assert.deepEqual([short.template.memory, short.template.milliCpus, short.service.isDisabled], [
-    1536,
-    500,
-    true,
-  ]);
+  assert.deepEqual(
+    [short.template.memory, short.template.milliCpus, short.service.isDisabled],
+    [1536, 500, true],
+  );
   const both = "services:\n  a: {image: x, mem_limit: 1g, deploy: {resources: {limits: {memory: 2g}}}}";
   assert.match(await errorOf(both), /limits\.memory: it conflicts with another key of the service$/);
 });
@@ -216,7 +213,7 @@ Deno.test("a port of the nodes belongs to one service", async () => {
     /its domains need port 80, which is published by the service web$/,
   );
   const { application, noteTexts: notes } = await readFiles({ "compose.yaml": read("ports: [3000]") });
-  assert.deepEqual(application.services[1].template!.ports, { 443: 3000 });
+  assert.deepEqual(application.services[1].template.ports, { 443: 3000 });
   assert.match(
     notes[1],
     /services\.web\.ports: no other application can have URLs or domains on the ports 80 and 443/,
@@ -240,11 +237,11 @@ networks:
 `,
   });
   const [web, db] = application.services;
-  assert.deepEqual([web.name, web.template!.aliases], ["web-1", ["site", "web_1"]]);
-  assert.deepEqual(web.template!.networks, ["shop_back", "traefik_proxy", "nginx-proxy"]);
-  assert.deepEqual(db.template!.aliases, ["shop_db", "database"]);
+  assert.deepEqual([web.name, web.template.aliases], ["web-1", ["site", "web_1"]]);
+  assert.deepEqual(web.template.networks, ["shop_back", "traefik_proxy", "nginx-proxy"]);
+  assert.deepEqual(db.template.aliases, ["shop_db", "database"]);
   assert.deepEqual(web.dependsOn.map(({ service }) => service), ["db"]);
-  assert.deepEqual([web.template!.internal, db.template!.internal], [false, true]);
+  assert.deepEqual([web.template.internal, db.template.internal], [false, true]);
 });
 
 Deno.test("names that Docker accepts are made fit for host names", async () => {
@@ -252,7 +249,7 @@ Deno.test("names that Docker accepts are made fit for host names", async () => {
     "compose.yaml":
       "{name: My_Shop, services: {a: {image: a, container_name: a-}}, networks: {default: {name: V1.2}}}",
   });
-  assert.deepEqual([name, template!.networks, template!.aliases], ["my-shop", ["v1-2"], ["a-"]]);
+  assert.deepEqual([name, template.networks, template.aliases], ["my-shop", ["v1-2"], ["a-"]]);
 });
 
 Deno.test("each key that has no effect is noted, and each that cannot work is refused", async () => {
@@ -350,14 +347,14 @@ services:
       dockerfile: "FROM scratch",
     },
   ]);
-  assert.deepEqual(application.services.map(({ template }) => template!.imageRef), [web, job, job, "job:1"]);
+  assert.deepEqual(application.services.map(({ template }) => template.imageRef), [web, job, job, "job:1"]);
 });
 
 Deno.test("a command ends at an operator of a shell, with a note", async () => {
   const { application, noteTexts: notes } = await readFiles({
     "compose.yaml": "services: {web: {image: web, command: sleep 999 > /dev/null 2>&1}}",
   });
-  assert.deepEqual(application.services[0].template!.args, ["sleep", "999"]);
+  assert.deepEqual(application.services[0].template.args, ["sleep", "999"]);
   assert.match(notes.join(), /services.web.command: the command is cut off at the first ">"/);
 });
 
@@ -388,7 +385,7 @@ Deno.test("a service with the runtime vm takes its provider and kernel from x-hy
   const { application, noteTexts: notes } = await readFiles({
     "compose.yaml": file("x-hypercore: {provider: firecracker, kernel: /boot/k}, runtime: vm"),
   });
-  assert.deepEqual(application.services[0].template!.runtime!.options, {
+  assert.deepEqual(application.services[0].template.runtime!.options, {
     provider: "firecracker",
     kernel: "/boot/k",
   });

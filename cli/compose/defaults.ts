@@ -15,7 +15,7 @@ export function noteDefaults(
   const localPaths = localMounts.map(({ path }) => path);
   const detail = (text: string) => notes.add({ kind: "detail", text });
   const add = (text: string, isConcerned: (template: VmSpawnRequest) => boolean) => {
-    const names = services.filter(({ service }) => isConcerned(service.template!)).map(({ service }) =>
+    const names = services.filter(({ service }) => isConcerned(service.template)).map(({ service }) =>
       service.name
     );
     if (names.length > 0) detail(`${text}: ${names.join(", ")}`);

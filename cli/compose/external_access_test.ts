@@ -23,10 +23,10 @@ const AROUND: TestFiles = {
 
 /** Returns the external accesses of a project with the files of {@linkcode AROUND}, with paths from the directory above it. */
 async function accessesOf(files: TestFiles, input: Partial<ComposeInput> = {}): Promise<string> {
-  const { reaches, folder } = await readFiles({ ...AROUND, ...files }, {
-    environment: { KEY: "marker" },
-    ...input,
-  });
+  const { reaches, folder } = await readFiles(
+    { ...AROUND, ...files },
+    { environment: { KEY: "marker" }, ...input },
+  );
   return reaches.map(({ kind, name }) => `${kind} ${name.replace(folder.replace(/shop$/, ""), "")}`).join(
     "; ",
   );
@@ -61,10 +61,10 @@ const OUTSIDE: Record<string, [reaches: string, keys: string, root?: string][]> 
   ],
   "x-hypercore.kernel": [['privilege kernel "/boot/a"', "runtime: vm, x-hypercore: {kernel: /boot/a}"]],
   "extends": [["file out/compose.yaml", "extends: {service: other, file: ../out/compose.yaml}"]],
-  "environment": [["variable KEY", "environment: [KEY]"], [
-    "variable KEY",
-    'environment: {A: "${NO:-${KEY:+x}}"}',
-  ]],
+  "environment": [
+    ["variable KEY", "environment: [KEY]"],
+    ["variable KEY", 'environment: {A: "${NO:-${KEY:+x}}"}'],
+  ],
   "env_file": [
     ["file out/vars", "env_file: link"],
     ["file shop-2/vars", "env_file: [{path: ../shop-2/vars, required: false}]"],
@@ -263,15 +263,14 @@ Deno.test("the variables of Hypercore reach no service and no build", async () =
     const { application, builds, noteTexts: notes } = await readFiles(files, {
       environment: { [name]: "marker" },
     });
-    const { args, env } = application.services[0].template!;
+    const { args, env } = application.services[0].template;
     return { args, env, isInBuild: builds[0].arguments.includes(name), notes: notes.join("\n") };
   };
   const other = await sent("OTHER_TOKEN");
-  assert.deepEqual([other.args.length, other.env, other.isInBuild], [
-    3,
-    ["OTHER_TOKEN=marker", "C=marker"],
-    true,
-  ]);
+  assert.deepEqual(
+    [other.args.length, other.env, other.isInBuild],
+    [3, ["OTHER_TOKEN=marker", "C=marker"], true],
+  );
   const own = await sent("HYPERCORE_TOKEN");
   assert.deepEqual([own.args, own.env, own.isInBuild], [[], ["C="], false]);
   assert.match(own.notes, /^HYPERCORE_TOKEN is treated as unset/m);

@@ -8,7 +8,7 @@ import type { ComposeInput } from "./types.ts";
 async function servicesOf(files: TestFiles, input: Partial<ComposeInput> = {}) {
   const { application } = await readFiles(files, input);
   return Object.fromEntries(application.services.map(({ name, template, dependsOn }) => {
-    const { imageRef, env, args, publish, mounts, health } = template!;
+    const { imageRef, env, args, publish, mounts, health } = template;
     const fields = {
       image: imageRef,
       env: env.toSorted().join(" "),
@@ -62,11 +62,14 @@ services:
 
 Deno.test("an empty value in an override file restores the default", async () => {
   const web = "image: a, command: x, environment: {TAG: base, B: 2}, healthcheck: {test: t, interval: 1m}";
-  const { application } = await readFiles({
-    "compose.yaml": `services: {web: {${web}}}`,
-    "compose.override.yaml": "services: {web: {command: , environment: [TAG], healthcheck: {test: }}}",
-  }, { environment: { TAG: "mine" } });
-  const { args, env, health } = application.services[0].template!;
+  const { application } = await readFiles(
+    {
+      "compose.yaml": `services: {web: {${web}}}`,
+      "compose.override.yaml": "services: {web: {command: , environment: [TAG], healthcheck: {test: }}}",
+    },
+    { environment: { TAG: "mine" } },
+  );
+  const { args, env, health } = application.services[0].template;
   assert.deepEqual([args, env, health!.test], [[], ["TAG=mine", "B=2"], []]);
 });
 
@@ -161,26 +164,29 @@ Deno.test("files, name and profiles can come from variables", async () => {
     ".env": "COMPOSE_FILE=dev.yaml\nCOMPOSE_PROFILES=x, debug\nCOMPOSE_PROJECT_NAME=named",
   });
   assert.equal(application.name, "named");
-  assert.deepEqual(application.services.map(({ template }) => template!.imageRef), ["named", "b"]);
+  assert.deepEqual(application.services.map(({ template }) => template.imageRef), ["named", "b"]);
   const own = await readFiles({ "compose.yaml": `name: my_app\n${text}` });
-  assert.deepEqual([own.application.name, own.application.services[0].template!.imageRef], [
-    "my-app",
-    "my-app",
-  ]);
+  assert.deepEqual(
+    [own.application.name, own.application.services[0].template.imageRef],
+    ["my-app", "my-app"],
+  );
 });
 
 Deno.test("environment variables come from files, then from the service", async () => {
-  const { a } = await servicesOf({
-    "compose.yaml": `
+  const { a } = await servicesOf(
+    {
+      "compose.yaml": `
 services:
   a:
     image: x
     env_file: [one.env, {path: two.env}, {path: missing.env, required: false}, {path: raw.env, format: raw}]
     environment: [HOST, NOT_SET, F=5, H=6]
 `,
-    "one.env": 'A=file\nB=$A-${C:-c}\nD="x y" # c\nF=1\nG=1\n',
-    "two.env": "D=two\nE=$D$G$H\n",
-    "raw.env": 'R="quoted" # text\nS=$HOST\n',
-  }, { environment: { HOST: "h" } });
+      "one.env": 'A=file\nB=$A-${C:-c}\nD="x y" # c\nF=1\nG=1\n',
+      "two.env": "D=two\nE=$D$G$H\n",
+      "raw.env": 'R="quoted" # text\nS=$HOST\n',
+    },
+    { environment: { HOST: "h" } },
+  );
   assert.equal(a.env, 'A=file B=file-c D=two E=two16 F=5 G=1 H=6 HOST=h R="quoted" # text S=$HOST');
 });

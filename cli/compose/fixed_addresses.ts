@@ -66,7 +66,7 @@ function settingsOfService({ section, service }: ReadService): Setting[] {
   const own = [...entriesOf(section)].flatMap(([key, value]) => key === "networks" ? [] : settingsIn(value));
   // Take the environment variables from the service's spawn request template, because it also has those from
   // env files.
-  const variables = service.template!.env.map((text) => ({
+  const variables = service.template.env.map((text) => ({
     path: `the variable ${text.split("=", 1)[0]} of ${service.name}`,
     text,
   }));

@@ -79,7 +79,7 @@ export function readApplication(input: ComposeInput): ComposeApplication {
   linkNetworks(services);
   refuseNamedAddresses(services, project);
   linkServices(services);
-  shareCopies(services.map(({ service }) => service.template!));
+  shareCopies(services.map(({ service }) => service.template));
   pinReaders(services.map(({ service }) => service));
   const inactive = [...entriesOf(entryOf(model, "services"))].filter(([key]) => !new Map(active).has(key));
   closeLabeledUrls(services, notes);
@@ -165,13 +165,13 @@ function withoutEmptyTexts(section: Value): Value {
  * that reuse such a service's `image` get the same name.
  */
 function useBuiltImages(services: readonly ReadService[], application: string): void {
-  const nameOf = ({ service }: ReadService) => parseImageName(service.template!.imageRef)?.name;
+  const nameOf = ({ service }: ReadService) => parseImageName(service.template.imageRef)?.name;
   const building = services.filter(({ section }) => entryOf(section, "build") !== undefined);
   const builders = new Map(building.map((each) => [nameOf(each), each]));
   for (const each of services) {
     const builder = building.includes(each) ? each : builders.get(nameOf(each));
     if (builder !== undefined) {
-      each.service.template!.imageRef = builtImage(application, builder.service.name);
+      each.service.template.imageRef = builtImage(application, builder.service.name);
     }
   }
 }

@@ -9,7 +9,7 @@ const withVolumes = (...volumes: string[]) =>
 
 async function mountsOf(files: TestFiles) {
   const { application, noteTexts: notes, copies } = await readFiles(files);
-  const { mounts, files: contents, devices } = application.services[0].template!;
+  const { mounts, files: contents, devices } = application.services[0].template;
   return {
     application,
     notes: notes.filter((note) => /\.volumes|: volumes|no file/.test(note)),
@@ -32,7 +32,7 @@ Deno.test("files and directories that a service only reads are sent with the app
   assert.deepEqual([mounts, notes.length], [[], 0]);
   const [text, archive] = application.contents;
   assert.equal(new TextDecoder().decode(text.data), "events {}");
-  assert.equal(application.services[0].template!.files[0].record, `content/shop/${text.digest}`);
+  assert.equal(application.services[0].template.files[0].record, `content/shop/${text.digest}`);
   // The archive depends only on the files, so that the same ones cause no update.
   const again = await mountsOf(files);
   assert.equal(again.application.contents[1].digest, archive.digest);
@@ -64,9 +64,9 @@ volumes: {site: {driver_opts: {type: none, o: bind, device: ./site}}}
     "site/index.html": "",
     "html/a.html": "",
   });
-  const sources = application.services.map(({ template }) => template!.mounts.map(({ source }) => source));
+  const sources = application.services.map(({ template }) => template.mounts.map(({ source }) => source));
   assert.deepEqual(sources, [["shop.certs", "shop.site"], ["shop.certs", "shop.site"]]);
-  assert.equal(application.services[0].template!.files.length, 1);
+  assert.equal(application.services[0].template.files.length, 1);
 });
 
 Deno.test("a service without an active profile does not turn a directory into a volume", async () => {
@@ -78,7 +78,7 @@ services:
 `,
     "html/a.html": "",
   });
-  assert.deepEqual(application.services[0].template!.files.length, 1);
+  assert.deepEqual(application.services[0].template.files.length, 1);
 });
 
 Deno.test("what lies in or around a written directory is a part of the same volume", async () => {
@@ -94,7 +94,7 @@ Deno.test("what lies in or around a written directory is a part of the same volu
     ...{ "app/logs/a": "", "app/key": "", "site/a": "", "apple/a": "" },
   });
   assert.deepEqual(
-    application.services[0].template!.mounts.map(({ source, subpath }) => `${source}/${subpath}`),
+    application.services[0].template.mounts.map(({ source, subpath }) => `${source}/${subpath}`),
     ["shop.app/", "shop.app/logs", "shop.app/key", "shop.site/", "shop.site/new"],
   );
 });
@@ -119,7 +119,7 @@ Deno.test("directories of the same name beside different files become different 
     "two/compose.yaml": service("two"),
     "two/data/rows": "2",
   });
-  const volumes = application.services.map(({ template }) => template!.mounts[0].source);
+  const volumes = application.services.map(({ template }) => template.mounts[0].source);
   assert.deepEqual(volumes, ["shop.one.data", "shop.two.data"]);
   assert.deepEqual(copies.mounts.map(({ seeded }) => seeded?.path), [
     `${folder}/one/data`,
@@ -131,9 +131,10 @@ Deno.test("other absolute paths are those of the node", async () => {
   const { mounts, devices } = await mountsOf({
     "compose.yaml": withVolumes("/srv/media:/media", "/dev/dri:/dev/dri", "/dev/urandom:/dev/random"),
   });
-  assert.deepEqual([mounts, devices], [["bind /srv/media /media", "bind /dev/urandom /dev/random"], [
-    "/dev/dri:/dev/dri",
-  ]]);
+  assert.deepEqual(
+    [mounts, devices],
+    [["bind /srv/media /media", "bind /dev/urandom /dev/random"], ["/dev/dri:/dev/dri"]],
+  );
   assert.match(
     await errorOf(withVolumes("/run/containerd/containerd.sock:/c.sock:ro")),
     /volumes\[0\]: with the socket \/run\/containerd\/containerd\.sock the service would control its node/,
@@ -162,7 +163,7 @@ services:
     tmpfs: /run:exec,uid=5,ro
 volumes: {data: , memory: {driver_opts: {type: tmpfs, device: tmpfs, o: "size=1m,gid=5"}}}`,
   });
-  assert.partialDeepStrictEqual(template!.mounts, [
+  assert.partialDeepStrictEqual(template.mounts, [
     { source: "/", propagation: "rslave" },
     { source: "/lib/modules", createSource: true },
     { source: "/run/php.sock", createSource: false },
@@ -172,7 +173,7 @@ volumes: {data: , memory: {driver_opts: {type: tmpfs, device: tmpfs, o: "size=1m
     { type: "tmpfs", sizeBytes: 1n << 20n, tmpfsOptions: ["exec", "gid=5"] },
     { target: "/run", readOnly: true, tmpfsOptions: ["exec", "uid=5"] },
   ]);
-  assert.deepEqual(pinnedDirectories(template!), []);
+  assert.deepEqual(pinnedDirectories(template), []);
   assert.match(
     await errorOf("services: {a: {image: x, tmpfs: '/a:rbind'}}"),
     /"rbind" is not a tmpfs option/,
@@ -192,11 +193,11 @@ Deno.test("a file that one replica can write is in a volume, which its readers s
     db: "1",
   });
   const parts = services.map(({ template }) =>
-    template!.mounts.map(({ source, subpath }) => `${source}/${subpath}`)
+    template.mounts.map(({ source, subpath }) => `${source}/${subpath}`)
   );
   assert.deepEqual(parts, [["shop.db/db"], ["shop.db/db"], []]);
   assert.match(notes.join("\n"), /each replica of many as a read-only copy/);
-  const template = services[0].template!;
+  const template = services[0].template;
   template.files[0].record = "secret/key";
   assert.throws(
     () => parseSpawn(template, { reservedPorts: new Set(), nodeName: "", isService: true }),
@@ -212,7 +213,7 @@ Deno.test("volumes_from gives a service the mounts of others, which start before
       first: {image: x, volumes: [/a, /b]}`,
   });
   assert.deepEqual(mounts, ["volume shop.last..b /b", "volume shop.first..a /a"]);
-  assert.deepEqual([last.template!.mounts[1].readOnly, last.dependsOn[0].service], [true, "middle"]);
+  assert.deepEqual([last.template.mounts[1].readOnly, last.dependsOn[0].service], [true, "middle"]);
   assert.deepEqual(last.volumesFrom, ["middle", "first"]);
   assert.match(await errorOf("services: {a: {image: x, volumes_from: [a]}}"), /wait for each other/);
 });
@@ -249,7 +250,7 @@ configs:
     application.contents.map(({ digest, data }) => [digest, new TextDecoder().decode(data)]),
   );
   assert.deepEqual(
-    application.services[0].template!.files.map(({ record, target, uid, mode }) => [
+    application.services[0].template.files.map(({ record, target, uid, mode }) => [
       contents.get(record.replace("content/shop/", "")) ?? record,
       target,
       uid,
@@ -276,7 +277,7 @@ Deno.test("a node's directories are pinned for writers and readers, unless they 
       web: {image: x, volumes: ["/mnt/nfs:/nfs"], x-hypercore: {shared_folders: [/mnt/nfs/]}}
       ring: {image: x, volumes: ["/srv/ring:/data"], deploy: {placement: {max_replicas_per_node: 1}}}`,
   });
-  const templates = application.services.map(({ template }) => template!);
+  const templates = application.services.map(({ template }) => template);
   assert.deepEqual(templates.map(pinnedDirectories), [["/srv/db"], ["/srv/db/dumps"], [], ["/srv/ring"]]);
   assert.deepEqual(templates.map(({ onePerNode }) => onePerNode), [false, false, false, true]);
   assert.match(

@@ -53,7 +53,7 @@ function resolvedService(
   section: Value,
   { service, variables }: { service: Service; variables: Variables },
 ): Section {
-  const { env } = service.template!;
+  const { env } = service.template;
   const build = entryOf(section, "build");
   const volumes = entryOf(section, "volumes");
   return {

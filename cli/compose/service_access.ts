@@ -22,7 +22,7 @@ export function addServiceAccesses(
   const own = new Map<string, ExternalAccess>([["", { kind: "application", name, usedBy: ["name"] }]]);
   for (const { key, service } of services) {
     const user = `services.${key}`;
-    for (const [kind, each] of usesOf(service.template!)) {
+    for (const [kind, each] of usesOf(service.template)) {
       if (kind === "folder" && reaches.isInProject(each.replace(/:r[ow]$/, ""))) continue;
       const hasPrefix = each.startsWith(`${name}_`) || (kind === "volume" && each.startsWith(`${name}.`));
       const isOwn = hasPrefix &&

@@ -81,7 +81,7 @@ function addReadFiles(project: Project, files: ReadonlyMap<string, ReadFile>): v
  */
 function addMounts(project: Project, { services, localMounts }: Parts): void {
   const mounts = localMounts.map((mount) => {
-    const { mounts, files } = services.find(({ name }) => name === mount.service)!.template!;
+    const { mounts, files } = services.find(({ name }) => name === mount.service)!.template;
     const own = mounts.find(({ target }) => target === mount.target);
     const isCovered = own !== undefined &&
       [...mounts, ...files].some(({ target }) => target.startsWith(`${mount.target}/`));
@@ -92,9 +92,11 @@ function addMounts(project: Project, { services, localMounts }: Parts): void {
     const whole = all.find(({ isCovered }) => !isCovered);
     if (mounts.some((each) => each.isData && overlaps(each.path, absolute))) project.dataFolders.push(path);
     else if (whole === undefined) addMissing(project, `${path}, which is in a volume`, path);
-    else {project.files.push(
+    else {
+      project.files.push(
         create(ProjectFileSchema, { path, service: whole.service, target: whole.target }),
-      );}
+      );
+    }
   }
 }
 

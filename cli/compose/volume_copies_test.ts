@@ -11,9 +11,9 @@ volumes: {files: , pg: {x-hypercore: {${settings}}}}`;
 
 Deno.test("the copies of a volume apply to its group", async () => {
   const { application } = await readFiles({ "compose.yaml": compose("copies: 3, min_copies: 2, size: 1g") });
-  assert.deepEqual(application.services.map(({ template }) => template!.volumeCopies), [3, 3, 0]);
-  assert.deepEqual(application.services.map(({ template }) => template!.volumeMinCopies), [2, 2, 0]);
-  assert.deepEqual(application.services[0].template!.mounts.map(({ sizeBytes }) => sizeBytes), [
+  assert.deepEqual(application.services.map(({ template }) => template.volumeCopies), [3, 3, 0]);
+  assert.deepEqual(application.services.map(({ template }) => template.volumeMinCopies), [2, 2, 0]);
+  assert.deepEqual(application.services[0].template.mounts.map(({ sizeBytes }) => sizeBytes), [
     1n << 30n,
     0n,
   ]);

@@ -5,7 +5,7 @@ Deno.test("a path in the place of a volume's options is ignored, as by Compose",
   const { application: { services: [{ template }] } } = await readFiles({
     "compose.yaml": 'services: {web: {image: x, volumes: ["/mnt/films:/films:/media"]}}',
   });
-  assert.deepEqual(template!.mounts.map(({ source, target }) => [source, target]), [[
+  assert.deepEqual(template.mounts.map(({ source, target }) => [source, target]), [[
     "/mnt/films",
     "/films",
   ]]);

@@ -52,7 +52,7 @@ Deno.test("the Docker socket gets all labels of a service, or does not list it",
   };
   const apps = clientOf(node, AppService);
   const release = () => new AppStore(node.running.records).desiredReleases("shop")[0];
-  const listed = () => listedLabels(release().service!);
+  const listed = () => listedLabels(release().service);
   const workloads = async () => (await clientOf(node, ClusterService).list({}, AS_ROOT)).states[0].workloads;
   const token = (await cli("token create ci --role operate --scope shop,shop-* --image web")).out.trim();
 
@@ -78,14 +78,14 @@ Deno.test("the Docker socket gets all labels of a service, or does not list it",
   await t.step("an unchanged up keeps the replicas whose labels 0.5.0 has made private", async () => {
     const { [USERS]: users, ...labels } = PLAIN;
     const { service } = release();
-    const template = { ...service!.template!, imageDigest: "", labels };
-    const privateLabels = { ...service!.privateLabels, [USERS]: users };
-    const application = { name: "shop", services: [{ ...service!, template, privateLabels }] };
+    const template = { ...service.template, imageDigest: "", labels };
+    const privateLabels = { ...service.privateLabels, [USERS]: users };
+    const application = { name: "shop", services: [{ ...service, template, privateLabels }] };
     await Array.fromAsync(apps.deploy({ application, recreated: ["web"] }, AS_ROOT));
     const { replicaIds } = release();
     await write(LABELS);
     await cli("up");
-    assert.deepEqual([release().replicaIds, release().service!.template!.labels], [replicaIds, labels]);
+    assert.deepEqual([release().replicaIds, release().service.template.labels], [replicaIds, labels]);
     assert.deepEqual(listed(), LABELS);
   });
 
@@ -120,7 +120,7 @@ Deno.test("the Docker socket gets all labels of a service, or does not list it",
 
   await t.step("a scoped token cannot change how nginx-proxy routes, nor a reader see it", async () => {
     const routing = { VIRTUAL_HOST: "marker.test", NETWORK_ACCESS: "internal" };
-    const shown = () => listed() && copiedVariables(release().service!);
+    const shown = () => listed() && copiedVariables(release().service);
     const reader = (await cli("token create reader --role read")).out.trim();
     await write({}, { environment: routing });
     await cli("up");
@@ -154,7 +154,7 @@ Deno.test("the Docker socket gets all labels of a service, or does not list it",
     const { records } = node.running;
     for (const record of records.list(`${REVISION}shop/`)) {
       const revision = decodeRevision(records.open(record));
-      for (const { service } of revision.services) service!.isListed = undefined;
+      for (const { service } of revision.services) service.isListed = undefined;
       await records.put(record.key, encodeRevision(revision), { isSecret: true });
     }
     assert.equal(listed(), undefined);
@@ -162,7 +162,7 @@ Deno.test("the Docker socket gets all labels of a service, or does not list it",
 
   await t.step("up does not drop translated routes, and prints routes with the same rules", async () => {
     await deployTranslated(site, desk, { ...site, path: "/ping", match: "exact" });
-    const { routing } = release().service!.template!;
+    const { routing } = release().service.template;
     const services = [{ name: "web", template: { ...TEMPLATE, labels: PUBLIC } }];
     await assert.rejects(
       Array.fromAsync(apps.deploy({ application: { name: "shop", services } }, AS_ROOT)),
@@ -173,7 +173,7 @@ Deno.test("the Docker socket gets all labels of a service, or does not list it",
     assert.match(all, /hypercore down shop\//);
     await Deno.writeTextFile(`${cwd}/routes.yaml`, `services:\n${all.match(/^ {2}web:\n( {4}.*\n)+/m)![0]}`);
     await cli("-f compose.yaml -f routes.yaml up");
-    assert.deepEqual(release().service!.template!.routing, routing);
+    assert.deepEqual(release().service.template.routing, routing);
     await cli("up"); // the owner may remove these routes, like any others
   });
 

@@ -47,7 +47,7 @@ Deno.test("a service without a restart policy runs once, from its next deploy on
   await deploy(service("old", {}, { isDisabled: true }));
   const [record] = records.list(REVISION);
   const revision = fromBinary(AppRevisionSchema, records.open(record));
-  revision.services[0].service!.exitIsFinal = false;
+  revision.services[0].service.exitIsFinal = false;
   await records.put(record.key, toBinary(AppRevisionSchema, revision), { isSecret: true });
   await planOf(apps.scale({ application: "shop", replicas: { old: 1 } }));
   const { id } = stateOf("old");

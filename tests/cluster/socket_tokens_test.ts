@@ -66,7 +66,7 @@ Deno.test("only an administrator controls a service with Docker's socket", async
         "idle",
       );
       const [{ service }] = new AppStore(node.running.records).desiredReleases("idle");
-      assert.match(service!.template!.imageDigest, /^sha256:a{64}$/);
+      assert.match(service.template.imageDigest, /^sha256:a{64}$/);
     },
   );
 

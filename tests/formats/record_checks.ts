@@ -164,7 +164,7 @@ export const RECORD_CHECKS: Record<string, (records: RecordStore) => void | Prom
   },
   "content"(records) {
     const apps = new AppStore(records);
-    const [file] = apps.releases("pages")[0].service!.template!.files;
+    const [file] = apps.releases("pages")[0].service.template.files;
     assert.deepEqual([file.target, textOf(apps.revisions.content(file.record)!)], ["/index.html", "Welcome"]);
   },
   "app-hostnames": (records) =>
@@ -175,11 +175,10 @@ export const RECORD_CHECKS: Record<string, (records: RecordStore) => void | Prom
   "image": (records) => has(new ImageRecords(records).get("blog:1"), { digest: DIGEST, nodeName: "n1" }),
   "schedule"(records) {
     const { times, request } = new ScheduleRecords(records).find("report")!;
-    assert.deepEqual([times.expression, times.timeZone, request.imageRef], [
-      "@yearly",
-      "Europe/Berlin",
-      "report:1",
-    ]);
+    assert.deepEqual(
+      [times.expression, times.timeZone, request.imageRef],
+      ["@yearly", "Europe/Berlin", "report:1"],
+    );
   },
   "schedule-run"(records) {
     const schedules = new ScheduleRecords(records);

@@ -91,7 +91,7 @@ export class AppNode implements AppsView {
       previous: record?.revision ?? "",
     });
     for (const { service, replicaIds } of releases) {
-      for (const id of replicaIds) this.#cluster.world.requests.templates.set(id, service!.template!);
+      for (const id of replicaIds) this.#cluster.world.requests.templates.set(id, service.template);
     }
     this.#records.put(`app-revision/${name}/${key}`, revision);
     const byMinority = !this.#agent.core.hasMajority;
@@ -220,7 +220,7 @@ export class AppNode implements AppsView {
         const rollout = this.rollout(application)!.value;
         const services = this.revision(application, rollout.phase === "failed" ? rollout.serving : revision)!
           .services;
-        this.deploy(application, services.map(({ service }) => service!));
+        this.deploy(application, services.map(({ service }) => service));
         return done();
       }
       case "forget":

@@ -155,8 +155,8 @@ Deno.test("inspect has private labels and Docker's names, but no variables", asy
 function siteWith(env: string[]) {
   const site = revision("red");
   const [release] = site.services;
-  release.service!.template!.env = env;
-  release.service = withRoutingVariables(release.service!);
+  release.service.template.env = env;
+  release.service = withRoutingVariables(release.service);
   return site;
 }
 
@@ -186,7 +186,7 @@ Deno.test("inspect has the variables by which nginx-proxy routes, and no others"
   assert.deepEqual(await inspect(siteWith(["CERT_NAME=hunter2", "VIRTUAL_HOST="])), []);
   // Release 0.5.0 lets a scoped token change the variables of a listed service.
   const changed = siteWith(routing);
-  changed.services[0].service!.template!.env = ["VIRTUAL_HOST=hunter2"];
+  changed.services[0].service.template.env = ["VIRTUAL_HOST=hunter2"];
   assert.deepEqual(await inspect(changed), routing);
 });
 

@@ -151,7 +151,7 @@ export class Containers {
     const { apps } = this.#options;
     const serving = apps.revisions.get(application, apps.rollout(application)?.value.serving ?? "")?.services;
     const releases = [...apps.desiredReleases(application), ...serving ?? []];
-    const byService = new Map(releases.map((release) => [release.service!.name, release]));
+    const byService = new Map(releases.map((release) => [release.service.name, release]));
     const described = [...byService.values()].flatMap((release) => describeService(application, release));
     // Do not cache an empty result. It can mean that the revision cannot be decrypted yet, and nothing would
     // invalidate the cache once it can.
@@ -161,29 +161,29 @@ export class Containers {
 }
 
 function describeService(application: string, release: ServiceRelease): Description[] {
-  const { name: service, template } = release.service!;
-  const labels = listedLabels(release.service!);
+  const { name: service, template } = release.service;
+  const labels = listedLabels(release.service);
   if (labels === undefined) return [];
   const replicas = desiredReplicas({ services: [{ ...release, outdated: {} }] });
   const serviceKey = labels[DOCKER_NAMES.service] ?? service;
   const containerName = replicas.length === 1 ? labels[DOCKER_NAMES.container] : undefined;
   const exposed = labels[DOCKER_NAMES.expose]?.split(",").map(Number) ?? [];
   const shown = Object.entries(labels).filter(([name]) => !name.startsWith(DOCKER_NAMES.prefix));
-  const joined = joinedService(template!);
+  const joined = joinedService(template);
   return replicas.map(({ id, slot }) => ({
-    ...describe(template!, replicaDockerId({ application, service, slot })),
-    exposedPorts: [...Object.values(template!.ports), ...exposed],
+    ...describe(template, replicaDockerId({ application, service, slot })),
+    exposedPorts: [...Object.values(template.ports), ...exposed],
     name: containerName ?? `${application}-${serviceKey}-${slot}`,
     networks: Object.fromEntries(
-      template!.networks.map((name) => [name, labels[DOCKER_NAMES.network + name] ?? name]),
+      template.networks.map((name) => [name, labels[DOCKER_NAMES.network + name] ?? name]),
     ),
     logName: replicaName({ application, service, slot }),
     owner: `${application}/${service}`,
     slot,
     workloadId: id,
     joinedId: joined && replicaDockerId({ application, service: joined, slot: 1 }),
-    variables: copiedVariables(release.service!),
-    hostname: release.hostnames[id] ?? template!.hostname,
+    variables: copiedVariables(release.service),
+    hostname: release.hostnames[id] ?? template.hostname,
     labels: {
       ...Object.fromEntries(shown),
       "com.docker.compose.project": application,

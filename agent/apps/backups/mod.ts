@@ -86,9 +86,10 @@ export class AppBackups {
         warnings: [],
       };
     }
-    const { atMs, nodes, warnings } = await this.#options.backups.lead({ volumes, isWhole: true }, {
-      signal,
-    });
+    const { atMs, nodes, warnings } = await this.#options.backups.lead(
+      { volumes, isWhole: true },
+      { signal },
+    );
     // Fetch the latest cluster records from the volumes' primaries, which say where the new backups are
     // stored. The user's next command may ask this node to list these backups.
     const primaries = new Set(
@@ -187,7 +188,7 @@ export class AppBackups {
       ...new Set(
         this.#options.store.releases(name).flatMap((
           { service },
-        ) => [...writtenDirectories(service!.template!), ...mountedShares(service!.template!)]),
+        ) => [...writtenDirectories(service.template), ...mountedShares(service.template)]),
       ),
     ];
   }

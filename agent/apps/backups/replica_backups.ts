@@ -72,7 +72,7 @@ export class ReplicaBackups {
     const releases = store.releases(application);
     for (const workload of replicas) {
       const { id, phase } = workload;
-      const template = releases.find(({ replicaIds }) => replicaIds.includes(id))?.service?.template;
+      const template = releases.find(({ replicaIds }) => replicaIds.includes(id))?.service.template;
       if (template === undefined || isSamePolicy(workload.record.request.backup, template.backup)) continue;
       if (this.#changing.has(id) || phase === "stopping" || !workload.record.isComplete) continue;
       this.#changing.add(id);

@@ -12,9 +12,9 @@ interface PathSources {
  * excluded. No backup includes these paths.
  */
 export function unprotectedPathsOf(application: string, { store, homes }: PathSources): string[] {
-  const services = store.releases(application).map(({ service }) => service!);
+  const services = store.releases(application).map(({ service }) => service);
   const managed = homes.all()
-    .filter(({ node }) => services.some(({ template }) => namedNode(template!) === node))
+    .filter(({ node }) => services.some(({ template }) => namedNode(template) === node))
     .flatMap(({ folders }) => folders.map(({ path }) => path));
   return unprotectedPaths(services, [...store.directories.get(application).excluded, ...managed]);
 }

@@ -91,7 +91,7 @@ export class Adoption {
   }
 
   #isDeployed({ application, service }: { application: string; service: string }): boolean {
-    return this.#options.store.desiredReleases(application).some((each) => each.service!.name === service);
+    return this.#options.store.desiredReleases(application).some((each) => each.service.name === service);
   }
 
   #refusal(request: VmSpawnRequest): string | undefined {
@@ -148,13 +148,17 @@ export class Adoption {
       servingServices: [name],
       changedAtMs: BigInt(nowMs()),
     });
-    await store.putRecord(name, {
-      revision: key,
-      isRemoving: false,
-      removesVolumes: false,
-      byMinority: !core.hasMajority,
-      addresses: applicationAddresses(name, [service]).map(({ kind, value }) => `${kind}/${value}`),
-      adoptedId: id,
-    }, { client, action, definesServices: true, revision, rollout });
+    await store.putRecord(
+      name,
+      {
+        revision: key,
+        isRemoving: false,
+        removesVolumes: false,
+        byMinority: !core.hasMajority,
+        addresses: applicationAddresses(name, [service]).map(({ kind, value }) => `${kind}/${value}`),
+        adoptedId: id,
+      },
+      { client, action, definesServices: true, revision, rollout },
+    );
   }
 }

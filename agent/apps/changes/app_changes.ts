@@ -72,7 +72,7 @@ export class AppChanges {
     const change = await this.#applier.apply(name, { action, ...options }, (current) => {
       before = required(current, name);
       const earlier = rollbackTarget(before, { store: this.#options.store, name, number, action });
-      const services = earlier.services.map(({ service }) => service!);
+      const services = earlier.services.map(({ service }) => service);
       options.check?.(services, servicesOf(current!));
       const { choices = [] } = options;
       const problem = choiceProblem(choices, services);
@@ -97,7 +97,7 @@ export class AppChanges {
         isRollback: true,
         isNamed: (service) =>
           earlier.services.some((release) =>
-            release.service!.name === service && changesTemplate(release, baseOf(current)!.services)
+            release.service.name === service && changesTemplate(release, baseOf(current)!.services)
           ),
       };
     });
@@ -146,8 +146,8 @@ export class AppChanges {
         cause: "restart",
         isRerun: (id) => ids.includes(id),
         isStarted: () => false,
-        isNamed: (name) => !others.some(({ service }) => service!.name === name),
-        optionalServices: others.map(({ service }) => service!.name)
+        isNamed: (name) => !others.some(({ service }) => service.name === name),
+        optionalServices: others.map(({ service }) => service.name)
           .filter((service) => !running.includes(service)),
       };
     });
@@ -198,7 +198,7 @@ export class AppChanges {
     return await this.#applier.apply(name, { action, ...options }, (current) => {
       const services = servicesOf(required(current, name)).map((each) =>
         each.name === service
-          ? ({ ...each, template: { ...each.template!, imageRef, imageDigest: "" } })
+          ? ({ ...each, template: { ...each.template, imageRef, imageDigest: "" } })
           : each
       );
       checkApplication({ name, services, contents: [] }, action);

@@ -99,7 +99,7 @@ function withSentData(
   file: ProjectFile,
   { revision, read }: { revision: AppRevision; read: (key: string) => Uint8Array },
 ): ProjectFile {
-  const template = revision.services.find(({ service }) => service!.name === file.service)?.service?.template;
+  const template = revision.services.find(({ service }) => service.name === file.service)?.service.template;
   const sent = template?.files.find(({ target, record }) =>
     target === file.target && record.startsWith("content/")
   );

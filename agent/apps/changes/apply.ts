@@ -95,7 +95,7 @@ export class ChangeApplier {
   /** Records which ports of the deployed services are closed to public addresses. Other changes keep that. */
   async #recordPorts({ name, key, revision, asked }: Draft, options: ApplyOptions): Promise<void> {
     if (asked.deployed === undefined) return;
-    const services = revision.services.map(({ service }) => service!)
+    const services = revision.services.map(({ service }) => service)
       .filter((service) => !service.isDisabled && (asked.isChosen?.(service.name) ?? true));
     const closedInDocker = options.takeOver?.closedPorts;
     await this.#options.portAccess.deploying(name, { ...options, services, revision: key, closedInDocker });
@@ -108,7 +108,7 @@ export class ChangeApplier {
     if (!options.isDryRun || options.takeOver === undefined) {
       await requireExternalVolumes(started, { ...this.#options, action: options.action });
     }
-    const services = revision.services.map(({ service }) => service!);
+    const services = revision.services.map(({ service }) => service);
     await requireSharedImageVolumes(services, { ...options, images: this.#options.images, started });
   }
 
@@ -118,7 +118,7 @@ export class ChangeApplier {
     { left, action }: { left: LeftGroups; action: string },
   ): void {
     const before = current === undefined ? [] : servicesOf(current);
-    const problem = joinProblem(revision.services.map(({ service }) => service!), {
+    const problem = joinProblem(revision.services.map(({ service }) => service), {
       application: name,
       before,
       // Ignore the current node of a volume that will be moved before the rollout, because its services need
@@ -153,7 +153,7 @@ export class ChangeApplier {
         value: revision,
         sourceNodes: sourceNodes(revision.services, { folders: asked.folders, home }),
         managed: asked.deployed &&
-          mirroredProject(revision.services.map(({ service }) => service!), directories),
+          mirroredProject(revision.services.map(({ service }) => service), directories),
         left,
         imageVolumes: imageVolumes.filter(({ isMirrored }) => isMirrored),
         ...options,
@@ -173,7 +173,7 @@ export class ChangeApplier {
     // revision that a rollback restores has had its writers before.
     if (!options.allowsSharedWrites && !asked.isRollback) {
       const before = current === undefined ? [] : servicesOf(current);
-      rejectUndeclaredWriters(revision.services.map(({ service }) => service!), { ...options, before });
+      rejectUndeclaredWriters(revision.services.map(({ service }) => service), { ...options, before });
     }
     revision.singleWorkers = checked.singleWorkers;
     revision.sharedData = sharedData;
@@ -225,13 +225,11 @@ export class ChangeApplier {
     const byMinority = !core.hasMajority;
     // Store the application's record with the new revision. This wakes the application's controller, which
     // starts the replicas.
-    await store.putRecord(name, {
-      revision: key,
-      isRemoving: false,
-      removesVolumes: false,
-      byMinority,
-      addresses,
-    }, { ...author, revision, contents });
+    await store.putRecord(
+      name,
+      { revision: key, isRemoving: false, removesVolumes: false, byMinority, addresses },
+      { ...author, revision, contents },
+    );
     if (hasCopies) await store.directories.put(name, stored);
     await images.commit();
   }
@@ -285,7 +283,7 @@ export class ChangeApplier {
     const { store, uniqueness } = this.#options;
     let addresses: Address[];
     try {
-      addresses = applicationAddresses(name, services.map(({ service }) => service!));
+      addresses = applicationAddresses(name, services.map(({ service }) => service));
     } catch (error) {
       throw cannot(action, "invalid", reasonOf(error));
     }
@@ -307,7 +305,7 @@ export class ChangeApplier {
  * Docker. Volumes that the given revision mounts in the cluster are removed from it.
  */
 function withoutMountedVolumes(migration: DockerMigration, { services }: AppRevision): DockerMigration {
-  const mounted = services.flatMap(({ service }) => requestedVolumes(service!.template!));
+  const mounted = services.flatMap(({ service }) => requestedVolumes(service.template));
   const left = Object.entries(migration.leftVolumes).filter(([name]) => !mounted.includes(name));
   return { ...migration, leftVolumes: Object.fromEntries(left) };
 }
@@ -315,5 +313,5 @@ function withoutMountedVolumes(migration: DockerMigration, { services }: AppRevi
 /** Returns the services for which a change starts replicas. */
 function startedServices({ current, revision }: Pick<Draft, "current" | "revision">): Service[] {
   const earlier = current?.bases[0]?.services ?? [];
-  return revision.services.filter((each) => startsReplicas(each, earlier)).map(({ service }) => service!);
+  return revision.services.filter((each) => startsReplicas(each, earlier)).map(({ service }) => service);
 }

@@ -37,7 +37,7 @@ export function withKeyedNames(
   return {
     contents: contents.map((content) => ({ ...content, digest: keyed(content.digest) })),
     services: services.map((service) => {
-      const template = service.template!;
+      const template = service.template;
       const files = template.files.map((file) => ({
         ...file,
         record: records.get(file.record) ?? file.record,

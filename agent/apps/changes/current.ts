@@ -66,7 +66,7 @@ export function baseOf(current: Current | undefined): AppRevision | undefined {
 }
 
 export function servicesOf(current: Current): Service[] {
-  return baseOf(current)!.services.map(({ service }) => service!);
+  return baseOf(current)!.services.map(({ service }) => service);
 }
 
 /** Throws `not-found` unless one of the services has this name. */
@@ -92,11 +92,11 @@ export function activityOf(
     replicaIds.some((id) => observed.instances.get(id)?.workload.status === "running")
   );
   const releases = current?.bases.at(0)?.services ?? survivors ?? [];
-  const ids = releases.filter(({ service }) => chosen.includes(service!.name)).flatMap(({ replicaIds }) =>
+  const ids = releases.filter(({ service }) => chosen.includes(service.name)).flatMap(({ replicaIds }) =>
     replicaIds
   );
   return {
-    deployed: releases.map(({ service }) => service!),
+    deployed: releases.map(({ service }) => service),
     running: runningServices(releases, observed),
     isRerun: (id: string) => ids.includes(id) && meets(id, { ...observed, condition: "completed" }),
   };

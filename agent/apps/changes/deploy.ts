@@ -81,8 +81,8 @@ export class Deployer {
     const declared = { ...application, services: application.services.map(withRoutingVariables) };
     const services = checkApplication(declared, action).map((service) => ({
       ...withTakenImage(service, options.takeOver),
-      declaredBackup: service.template!.backup,
-      declaredCopies: service.template!.volumeCopies,
+      declaredBackup: service.template.backup,
+      declaredCopies: service.template.volumeCopies,
       declaredMinCopies: undefined,
       isListed: true,
     }));

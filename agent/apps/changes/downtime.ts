@@ -26,11 +26,11 @@ export function downtimeWarnings(
   );
   const obsolete = running.filter(({ workload }) => !desired.some(({ id }) => id === workload.id));
   const templates = new Map(
-    desiredReplicas(before).map(({ id, release }) => [id, release.service!.template!]),
+    desiredReplicas(before).map(({ id, release }) => [id, release.service.template]),
   );
   const blocking = new Set(desired.flatMap((replica) => {
     if (instances.some(({ workload }) => workload.id === replica.id)) return [];
-    const service = replica.release.service!;
+    const service = replica.release.service;
     const lanes = laneCount(service.name, [before, revision]);
     const isRolled =
       paceOf(service, { lanes, forcedOrder: revision.forcedOrders[service.name] }) !== undefined;
@@ -38,7 +38,7 @@ export function downtimeWarnings(
   }));
   const services = Map.groupBy(running, ({ workload }) => workload.sourceRequest!.replica!.service);
   return [...services].flatMap(([name, replicas]) => {
-    const successors = desired.filter(({ release }) => release.service!.name === name);
+    const successors = desired.filter(({ release }) => release.service.name === name);
     if (successors.length === 0) return `${name} will stop, because it will have no replicas`;
     if (!replicas.some((each) => blocking.has(each))) return [];
     return replicas.length === 1

@@ -110,13 +110,11 @@ export class Drafter {
     const wanted = { ...asked, services: options.isRepair ? services : withHomeTies(services, home) };
     const images = await this.#options.imageChoice.choose(name, { ...options, ...wanted, before });
     const inherited = { ...inheritedNamesOf(name, this.#options), ...options.takeOver?.hostnames };
-    const revised = nextRevision(name, {
-      inherited,
-      current,
-      author,
-      ...wanted,
-      services: images.services,
-    }, { ...options, context: this.#options });
+    const revised = nextRevision(
+      name,
+      { inherited, current, author, ...wanted, services: images.services },
+      { ...options, context: this.#options },
+    );
     const { revision } = revised;
     const changes = changesBetween(current?.bases[0]?.services ?? [], revision.services);
     this.#requireNamed(name, { ...options, asked, revision, changes });
@@ -145,7 +143,7 @@ export class Drafter {
     options: ApplyOptions,
   ): Promise<Plan> {
     const { core, folders, leftVolumes } = this.#options;
-    const notes = dataNotes(revision.services.map(({ service }) => service!), {
+    const notes = dataNotes(revision.services.map(({ service }) => service), {
       changes,
       uses: folders.uses().filter(({ owner }) => owner === name),
       isReachable: (id) => core.unreachable([id]).length === 0,
@@ -162,7 +160,7 @@ export class Drafter {
     plan.details.push(...copies.details);
     plan.warnings.push(...dataWarnings, ...images.warnings, ...copies.warnings);
     plan.warnings.push(...listingWarnings(name, {
-      services: revision.services.map(({ service }) => service!),
+      services: revision.services.map(({ service }) => service),
       changes,
       store: this.#options.store,
       isScoped: options.client?.scope !== undefined,
@@ -192,7 +190,7 @@ export class Drafter {
     // outdated directory.
     const all = services.map((each) => withDirectoryVolumes(each, folders.volumes));
     if (sources === undefined) {
-      const volumes = all.flatMap(({ template }) => requestedVolumes(template!));
+      const volumes = all.flatMap(({ template }) => requestedVolumes(template));
       requireCurrentVolumes(volumes, { ...this.#options, own: application });
       return { services: all, folders, warnings: [] };
     }
@@ -231,7 +229,7 @@ export class Drafter {
     const { core, volumeRecords, nodeName: node, nodeId, nowMs } = this.#options;
     const isElsewhere = ({ name: service, template }: Service) =>
       [
-        ...requestedVolumes(template!).flatMap((volume) => volumeRecords.holders(volume)),
+        ...requestedVolumes(template).flatMap((volume) => volumeRecords.holders(volume)),
         ...core.replicas(name).filter(({ workload }) => workload.sourceRequest!.replica!.service === service),
       ].some((each) => each.nodeId !== nodeId);
     const before = volumeRecords.homes.assigned(name);
@@ -253,7 +251,7 @@ export class Drafter {
   ): void {
     const { isStarted, isNamed = isStarted, deployed } = asked;
     const active = revision.services.filter(({ replicaIds }) => replicaIds.length > 0)
-      .map(({ service }) => service!);
+      .map(({ service }) => service);
     const names = active.map(({ name }) => name);
     const renewed = names.filter((name) =>
       changes.some((change) => change.service === name && !["keep", "configure"].includes(change.action))

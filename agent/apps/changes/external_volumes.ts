@@ -22,7 +22,7 @@ export async function requireExternalVolumes(
   { volumeRecords, volumes, action }: ExternalVolumesOptions & { action: string },
 ): Promise<void> {
   for (const service of services) {
-    const mounted = requestedVolumes(service.template!);
+    const mounted = requestedVolumes(service.template);
     for (const name of service.externalVolumes.filter((name) => mounted.includes(name))) {
       // An anonymous volume has no record, but no node creates it for a mount either.
       const exists = () =>

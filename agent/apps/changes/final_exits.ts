@@ -18,10 +18,10 @@ export function withFinalExits(
   { earlier, isDeployed }: { earlier: readonly ServiceRelease[]; isDeployed: (service: string) => boolean },
 ): Service[] {
   const wasFinal = (name: string) =>
-    earlier.some(({ service }) => service!.name === name && service!.exitIsFinal);
+    earlier.some(({ service }) => service.name === name && service.exitIsFinal);
   return services.map((service) => ({
     ...service,
-    exitIsFinal: service.template!.restart === "" &&
+    exitIsFinal: service.template.restart === "" &&
       (service.exitIsFinal || isDeployed(service.name) || wasFinal(service.name)),
   }));
 }

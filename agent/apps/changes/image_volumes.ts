@@ -37,10 +37,10 @@ export async function protectedImageVolumes(
   const { application, started, volumeRecords } = lookup;
   const replicas = desiredReplicas({ services });
   const volumes = await Promise.all(started.map(async (service) => {
-    const isMirrored = service.template!.volumeCopies > 1;
-    if (!isMirrored && service.template!.backup === undefined) return [];
+    const isMirrored = service.template.volumeCopies > 1;
+    if (!isMirrored && service.template.backup === undefined) return [];
     const targets = await unmountedTargets(service, lookup);
-    return replicas.filter(({ release }) => release.service!.name === service.name)
+    return replicas.filter(({ release }) => release.service.name === service.name)
       .flatMap((replica) => targets.map((target) => slotVolumeName(slotIdOf(application, replica), target)))
       .map((name) => ({ name, nodeId: volumeRecords.holders(name).at(0)?.nodeId, isMirrored }));
   }));
@@ -49,7 +49,7 @@ export async function protectedImageVolumes(
 
 /** Returns the paths that a service's image declares, and at which the service mounts nothing. */
 async function unmountedTargets({ template }: Service, { images, signal }: Lookup): Promise<string[]> {
-  const { imageRef, imageDigest, mounts, files } = template!;
+  const { imageRef, imageDigest, mounts, files } = template;
   const mounted = [...mounts, ...files].map(({ target }) => target);
   using scope = new AbortScope([signal], { timeoutMs: LOOKUP_WAIT_MS });
   try {

@@ -26,14 +26,14 @@ export function withDeployedLabelPlaces(
 ): Service {
   if (before === undefined) return service;
   const [earlier, all] = [allLabels(before), allLabels(service)];
-  const isInTemplate = (name: string) => Object.hasOwn(before.template!.labels, name);
-  const isUnchanged = Object.keys({ ...before.template!.labels, ...service.template!.labels })
+  const isInTemplate = (name: string) => Object.hasOwn(before.template.labels, name);
+  const isUnchanged = Object.keys({ ...before.template.labels, ...service.template.labels })
     .every((name) => earlier[name] === all[name]);
   if (isUnchanged && !isRecreated) return withPrivateLabels(service, (name) => !isInTemplate(name));
   if (areLabelsSealed) return service;
   return withPrivateLabels(
     service,
     (name) =>
-      !Object.hasOwn(service.template!.labels, name) || (Object.hasOwn(earlier, name) && !isInTemplate(name)),
+      !Object.hasOwn(service.template.labels, name) || (Object.hasOwn(earlier, name) && !isInTemplate(name)),
   );
 }

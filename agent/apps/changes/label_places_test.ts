@@ -19,15 +19,15 @@ function stored(
     areLabelsSealed: true,
     ...options,
   });
-  return [service.template!.labels, service.privateLabels];
+  return [service.template.labels, service.privateLabels];
 }
 
 Deno.test("unchanged labels stay where the deployed service has them", () => {
   assert.deepEqual(stored({ team: "a", key: "1" }), [{ team: "a" }, { key: "1" }]);
-  assert.deepEqual(stored({ key: "1" }, { privateLabels: { team: "a", long: "x" } }), [{ team: "a" }, {
-    key: "1",
-    long: "x",
-  }]);
+  assert.deepEqual(stored({ key: "1" }, { privateLabels: { team: "a", long: "x" } }), [
+    { team: "a" },
+    { key: "1", long: "x" },
+  ]);
 });
 
 Deno.test("a private label moves into the template when labels change, or on request", () => {

@@ -44,7 +44,7 @@ export function listingWarnings(
   const changed = services.filter(({ name }) =>
     changes.some(({ service, action }) => service === name && action !== "keep")
   );
-  const servicesOf = (name: string) => store.desiredReleases(name).map(({ service }) => service!);
+  const servicesOf = (name: string) => store.desiredReleases(name).map(({ service }) => service);
   const hasSocket = () => store.names.values().some((name) => servicesOf(name).some(mountsSocket));
   const unlisted = changed.filter(({ isListed }) => !isListed);
   const warnings: string[] = [];
@@ -74,7 +74,7 @@ export function listingWarnings(
 }
 
 function mountsSocket({ template }: Service): boolean {
-  return template!.mounts.some(({ type }) => type === "docker-socket");
+  return template.mounts.some(({ type }) => type === "docker-socket");
 }
 
 function reliesOnSocket(service: Service): boolean {

@@ -82,7 +82,7 @@ export function orphanProblem(
   for (const orphan of services.filter(({ name }) => orphans.includes(name))) {
     const advice = `--remove-orphans removes "${orphan.name}", which these Compose files do not define`;
     for (const service of added) {
-      const data = commonDirectory(writtenData(service.template!), writtenData(orphan.template!)) ??
+      const data = commonDirectory(writtenData(service.template), writtenData(orphan.template)) ??
         (sharesMounts([service.name, orphan.name], sharedData) ? "the same files" : undefined);
       if (data !== undefined && running.includes(orphan.name)) {
         return `the new service "${service.name}" would write to ${data} while "${orphan.name}" does; ${advice}. ` +
@@ -104,7 +104,7 @@ export function runningServices(releases: readonly ServiceRelease[], observed: O
     return !observed.completedIds.includes(id) && !isStoppedInPlace(id, observed) &&
       !(workload && hasEnded(workload));
   };
-  return releases.filter(({ replicaIds }) => replicaIds.some(runs)).map(({ service }) => service!.name);
+  return releases.filter(({ replicaIds }) => replicaIds.some(runs)).map(({ service }) => service.name);
 }
 
 /**
@@ -120,7 +120,7 @@ export function sideJobs(
   const needed = services.flatMap(({ dependsOn }) => dependsOn.map(({ service }) => service));
   const mayBeJob = ({ restart, health, ports, publish }: VmSpawnRequest) =>
     runsOnce({ restart }) && health === undefined && Object.keys(ports).length + publish.length === 0;
-  return services.filter(({ template }) => mayBeJob(template!)).map(({ name }) => name)
+  return services.filter(({ template }) => mayBeJob(template)).map(({ name }) => name)
     .filter((name) => chosen.includes(name) && !running.includes(name) && !needed.includes(name));
 }
 

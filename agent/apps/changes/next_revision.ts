@@ -81,10 +81,10 @@ export function nextRevision(
   const observed = observe(core.replicas(name), current?.rollout);
   for (const { id, release } of bases.flatMap((base) => desiredReplicas(base))) {
     const isLost = isStoppedInPlace(id, observed) && !observed.instances.get(id)?.isLive;
-    const isStarted = next.isStarted?.(release.service!.name);
+    const isStarted = next.isStarted?.(release.service.name);
     // Also replace a replica that a failed update has left stopped, so that a rollout checks whether it works.
     if (isStarted && (isLost || isLeftStopped(id, observed))) ended.add(id);
-    const staysFailed = !(isStarted ?? !runsOnce(release.service!.template!));
+    const staysFailed = !(isStarted ?? !runsOnce(release.service.template));
     if (staysFailed && current?.rollout?.servingIds.includes(id)) ended.delete(id);
   }
   const releasesOn = (liveNodes: readonly LiveNode[]) =>
@@ -104,7 +104,7 @@ export function nextRevision(
   // problem.
   checkReleases(name, { ...next.author, store, releases });
   for (const release of releases) {
-    const template = release.service!.template!;
+    const template = release.service.template;
     const isStarted = startsReplicas(release, earlier);
     // Reject a deployment that would start a stopped service which is not active in the Compose files,
     // because it is missing there or its profile is inactive.
@@ -113,10 +113,10 @@ export function nextRevision(
     // the client stops services in order to convert their directories, and starting those again must be
     // allowed.
     if (
-      isStarted && next.dormant?.includes(release.service!.name) && changesTemplate(release, earlier) &&
+      isStarted && next.dormant?.includes(release.service.name) && changesTemplate(release, earlier) &&
       (isDryRun || !next.folders?.volumes.length)
     ) {
-      const service = `${name}/${release.service!.name}`;
+      const service = `${name}/${release.service.name}`;
       const reason =
         `this would start ${service}, which is not active in these files; first run "${commandLine`hypercore rm ${service}`}"`;
       throw cannot(`deploy "${name}"`, "precondition", reason);
@@ -124,9 +124,9 @@ export function nextRevision(
     const isChanged = isStarted || changesTemplate(release, earlier);
     // Check the client's role if the service's template or its private labels have changed. Private labels
     // are stored outside the template, and can contain the password of a proxy's dashboard.
-    if (isChanged || changesPrivateLabels(release.service!, baseOf(current))) checkHostRole(template, client);
+    if (isChanged || changesPrivateLabels(release.service, baseOf(current))) checkHostRole(template, client);
     if (isChanged) {
-      checkExternalShares(release.service!, { store, application: name, action: next.author.action });
+      checkExternalShares(release.service, { store, application: name, action: next.author.action });
       checkEntry(template, { store, application: name, client });
       // Check the application's grants (permissions given by root) only for a client's change. A repair
       // must not fail for all services because one has lost a grant; that service's start is rejected instead.
@@ -163,7 +163,7 @@ export function nextRevision(
     optionalServices: next.optionalServices,
     isRepetition: isCurrent && changes.every(({ action }) => ["keep", "recreate"].includes(action)),
     stoppedServices: next.sources?.stoppedServices.filter((each) =>
-      earlier.some(({ service }) => service!.name === each)
+      earlier.some(({ service }) => service.name === each)
     ),
     isWithheld: takeOver !== undefined,
     opensWith: takeOver?.opensWith,
@@ -192,7 +192,7 @@ function withinLimits(
   const live = context.view.liveNodes();
   const services = releasesOn(live);
   const nodesBefore = ({ service }: ServiceRelease) =>
-    earlier.filter((each) => each.service!.name === service!.name).flatMap(({ nodes }) => nodes);
+    earlier.filter((each) => each.service.name === service.name).flatMap(({ nodes }) => nodes);
   const before = services.filter(({ nodes }) => nodes.length > 0).map(nodesBefore);
   if (before.length === 0 || before.some((nodes) => nodes.length === 0)) return services;
   if (context.limits.refusal({ owner: name, services, action: "" }) === undefined) return services;
@@ -201,6 +201,6 @@ function withinLimits(
 }
 
 function changesPrivateLabels({ name, privateLabels }: Service, base: AppRevision | undefined): boolean {
-  const before = base?.services.find(({ service }) => service!.name === name)?.service;
+  const before = base?.services.find(({ service }) => service.name === name)?.service;
   return before !== undefined && !isDeepStrictEqual({ ...before.privateLabels }, { ...privateLabels });
 }

@@ -148,14 +148,14 @@ export class Preflight {
     subject: Subject,
   ): Promise<RollingCapacityPlan & RolloutOrder & { warnings: string[] }> {
     const idle = subject.value.services.find(({ service, nodes }) =>
-      service!.isGlobal && !service!.isDisabled && nodes.length === 0 &&
-      joinedService(service!.template!) === undefined
+      service.isGlobal && !service.isDisabled && nodes.length === 0 &&
+      joinedService(service.template) === undefined
     );
     if (idle !== undefined) {
       throw cannot(
         subject.action,
         "precondition",
-        `service "${idle.service!.name}": no schedulable node meets its constraints`,
+        `service "${idle.service.name}": no schedulable node meets its constraints`,
       );
     }
     const failoverWarnings = await this.#checkFailover(application, subject);
@@ -250,9 +250,9 @@ export class Preflight {
   async checkRebuilds(application: string, subject: Subject & Pick<Plan, "changes">): Promise<string[]> {
     const { value, changes } = subject;
     const built = value.services.filter(({ service }) =>
-      ownerOfImage(parseReference(service!.template!.imageRef)) !== undefined &&
+      ownerOfImage(parseReference(service.template.imageRef)) !== undefined &&
       changes.some((change) =>
-        change.service === service!.name && !["create", "update", "recreate"].includes(change.action)
+        change.service === service.name && !["create", "update", "recreate"].includes(change.action)
       )
     );
     if (built.length === 0) return [];
@@ -283,10 +283,10 @@ export class Preflight {
     );
     const problem = managed && failoverProblem(managed, { isNew });
     if (problem !== undefined) throw cannot(action, "precondition", problem);
-    const active = value.services.filter(({ service }) => !service!.isDisabled);
+    const active = value.services.filter(({ service }) => !service.isDisabled);
     const needy = active.filter(({ service }) =>
-      Math.max(value.copies ?? 0, service!.template!.volumeCopies) > 1 && !service!.isGlobal &&
-      !hasPlacement(service!.template!) && needsOfNode(service!).length > 0
+      Math.max(value.copies ?? 0, service.template.volumeCopies) > 1 && !service.isGlobal &&
+      !hasPlacement(service.template) && needsOfNode(service).length > 0
     );
     if (needy.length === 0) return [];
     const requests = needy.map((release) => {
@@ -305,10 +305,10 @@ export class Preflight {
           : undefined
       ),
     );
-    const services = active.map(({ service }) => service!);
+    const services = active.map(({ service }) => service);
     return needy.flatMap(({ service }, at) => {
       const verdicts = answers.map((answer) => answer?.verdicts[at]);
-      return failoverWarning(service!, { application, services, verdicts }) ?? [];
+      return failoverWarning(service, { application, services, verdicts }) ?? [];
     });
   }
 
@@ -322,17 +322,17 @@ export class Preflight {
     const desired = desiredReplicas(value);
     const served = store.revisions.get(application, serving);
     const earlier = desiredReplicas(served);
-    const templates = new Map(earlier.map(({ id, release }) => [id, release.service!.template!]));
+    const templates = new Map(earlier.map(({ id, release }) => [id, release.service.template]));
     const known = new Set([...servingIds, ...completedIds, ...instances.map(({ workload }) => workload.id)]);
     const replaced = instances.filter(({ workload }) => !desired.some(({ id }) => id === workload.id));
     const ending = new Set(
       replaced.filter(({ workload }) => !templates.has(workload.id) && !isServing(workload)),
     );
-    const wanted = desired.map(({ release }) => release.service!.template!);
+    const wanted = desired.map(({ release }) => release.service.template);
     const starts: Start[] = [];
     const yielding: ListedInstance[] = [];
     for (const replica of desired.filter(({ id }) => !known.has(id))) {
-      const service = replica.release.service!;
+      const service = replica.release.service;
       rejectSharedDatabase(service, { action });
       const request = replicaRequest(replica, { application, revision: key, services: value.services });
       const lanes = laneCount(service.name, [served, value]);
@@ -354,7 +354,7 @@ export class Preflight {
       if (before && pace?.stopFirst) yielding.push(before);
       const lostNodeId = before
         ? undefined
-        : ailingPrimary(service.template!, { view, instances, templates: wanted });
+        : ailingPrimary(service.template, { view, instances, templates: wanted });
       const moving = left?.find(({ slotIds }) => slotIds.includes(request.replica!.slotId));
       const eligibility = await placer.eligibility(request, {
         ...lostNodeId !== undefined && { lostNodeId, exclude: new Set([lostNodeId]) },
@@ -390,7 +390,7 @@ export class Preflight {
     const { nodeId, core } = this.#options;
     const others = core.nodes().filter(({ id }) => id !== nodeId);
     const pinned = starts.filter(({ service: { isGlobal, template }, slot }) =>
-      !isGlobal && pinnedDirectories(template!).length > 0 && (slot === 1 || !template!.onePerNode)
+      !isGlobal && pinnedDirectories(template).length > 0 && (slot === 1 || !template.onePerNode)
     );
     for (const { eligibility } of pinned) {
       for (const { id } of others) eligibility.refuse(id, "the data of its bind mounts is on another node");
@@ -416,10 +416,10 @@ export class Preflight {
       ) return [];
       const slot = release.replicaIds.indexOf(workload.id) + 1;
       return {
-        service: release.service!.name,
+        service: release.service.name,
         slot,
         nodeId,
-        usage: expectedUsage(parseStored(release.service!.template!), usedMib?.[workload.id]),
+        usage: expectedUsage(parseStored(release.service.template), usedMib?.[workload.id]),
       };
     });
   }
@@ -443,7 +443,7 @@ export class Preflight {
     }
   > {
     const { starts, signal } = options;
-    const own = starts.filter(({ service }) => !service.isGlobal || service.template!.node === nodeId);
+    const own = starts.filter(({ service }) => !service.isGlobal || service.template.node === nodeId);
     const services = [...Map.groupBy(own, ({ service }) => service).values()];
     const requests = services.map(([{ eligibility }]) =>
       withoutPorts(withoutSecrets(eligibility.request), options.vacatedPorts)

@@ -52,7 +52,7 @@ export class Remover {
     const rollout = store.rollout(name)?.value;
     if (rollout?.revision === record.revision && rollout.phase !== "rolling") {
       const serving = store.revisions.get(name, rollout.serving)?.services ?? [];
-      await this.#options.imageChoice.keep(name, serving.map(({ service }) => service!));
+      await this.#options.imageChoice.keep(name, serving.map(({ service }) => service));
     }
     await this.#options.imageChoice.keepServiceImages(name, store.releases(name));
     await this.#options.dataImages.noteRemoval(name);
@@ -61,12 +61,11 @@ export class Remover {
     if (onlyIfWithheld && !store.isWithheld(name)) {
       throw cannot(action, "already-exists", "it may already have served clients");
     }
-    await store.putRecord(name, {
-      ...record,
-      isRemoving: true,
-      removesVolumes,
-      byMinority: !core.hasMajority,
-    }, { client: options.client, action, definesServices: false });
+    await store.putRecord(
+      name,
+      { ...record, isRemoving: true, removesVolumes, byMinority: !core.hasMajority },
+      { client: options.client, action, definesServices: false },
+    );
     return removal;
   }
 

@@ -83,14 +83,14 @@ export function requirePartialStorable(
 
 /** Returns, for each service, the releases of which a partial revision has at most one, each at its largest. */
 function possibleReleases(revision: AppRevision, bases: readonly AppRevision[]): ServiceRelease[][] {
-  const nameOf = ({ service }: ServiceRelease) => service!.name;
+  const nameOf = ({ service }: ServiceRelease) => service.name;
   const earlier = Map.groupBy(bases.flatMap(({ services }) => services), nameOf);
   const updated = revision.services.map((release) => {
     const olds = earlier.get(nameOf(release)) ?? [];
     earlier.delete(nameOf(release));
     const ids = new Set(release.replicaIds);
     const replaced = olds.flatMap(({ replicaIds, outdated, service }) =>
-      replicaIds.filter((id) => !ids.has(id)).map((id) => [id, outdated[id] ?? service!])
+      replicaIds.filter((id) => !ids.has(id)).map((id) => [id, outdated[id] ?? service])
     );
     if (replaced.length === 0 && olds.every((old) => plainBytesOf(old) <= plainBytesOf(release))) {
       return [release];
@@ -115,12 +115,12 @@ function plainBytesOf(release: ServiceRelease): number {
 
 function withDigests(revision: AppRevision): AppRevision {
   const services = revision.services.map((release) => {
-    const template = release.service!.template!;
+    const template = release.service.template;
     if (template.imageDigest !== "" || template.imageRef.includes("@") || release.replicaIds.length === 0) {
       return release;
     }
     const pinned = { ...template, imageDigest: SOME_DIGEST };
-    return { ...release, service: { ...release.service!, template: pinned } };
+    return { ...release, service: { ...release.service, template: pinned } };
   });
   return { ...revision, services };
 }
@@ -163,11 +163,11 @@ function mostOnOneNode(
   const declared = Map.groupBy(known, slotOfVolume);
   const volumes = desiredReplicas(revision).flatMap((replica) => {
     const { template } = replica.node
-      ? onNode(replica.release.service!, replica.node)
-      : replica.release.service!;
-    if (template!.backup === undefined) return [];
-    return [...requestedVolumes(template!), ...declared.get(slotIdOf(application, replica)) ?? []]
-      .map((name) => ({ name, node: template!.node }));
+      ? onNode(replica.release.service, replica.node)
+      : replica.release.service;
+    if (template.backup === undefined) return [];
+    return [...requestedVolumes(template), ...declared.get(slotIdOf(application, replica)) ?? []]
+      .map((name) => ({ name, node: template.node }));
   });
   const byNode = Map.groupBy(volumes, ({ node }) => node);
   const movable = byNode.get("") ?? [];

@@ -44,7 +44,7 @@ Deno.test("a revision that fits into a record is stored as release 0.5.0 stores 
 Deno.test("a larger revision has each variable once, and is read back whole", () => {
   const revision = revisionOf(40, (at) => ({ env: at === 7 ? [] : [`OWN=${at}`, ...SHARED, SHARED[0]] }));
   const outdated = revisionOf(2, (at) => ({ env: [`OLD=${at}`] })).services;
-  revision.services[3].outdated = { b: outdated[0].service!, a: outdated[1].service! };
+  revision.services[3].outdated = { b: outdated[0].service, a: outdated[1].service };
   const bytes = encodeRevision(revision);
   assert.ok(bytes.length < 40_000);
   assert.ok(equals(AppRevisionSchema, decodeRevision(bytes), revision));
@@ -109,8 +109,8 @@ Deno.test("an update whose partial revision could be compact waits until all mem
   requirePartialStorable(after, { ...options, core: coreWith("2") });
 
   const [{ replicaIds, service }] = before.services;
-  after.services[0].outdated = Object.fromEntries(replicaIds.map((id) => [id, service!]));
-  after.services[0].outdated["old0-2"] = { ...service!, replicas: 7 };
+  after.services[0].outdated = Object.fromEntries(replicaIds.map((id) => [id, service]));
+  after.services[0].outdated["old0-2"] = { ...service, replicas: 7 };
   const bytes = encodeRevision(after);
   assert.ok(bytes.length <= MAX_VALUE_BYTES);
   assert.ok(equals(AppRevisionSchema, decodeRevision(bytes), after));

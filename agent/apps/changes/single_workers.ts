@@ -43,13 +43,13 @@ export async function findSingleWorkers(
     return listening.length > 0;
   };
   const started = revision.services.filter(({ service, replicaIds: [id] }) =>
-    isSingle(service!) && id !== undefined && !instances.some(({ workload }) => workload.id === id)
+    isSingle(service) && id !== undefined && !instances.some(({ workload }) => workload.id === id)
   );
   const workers = await Promise.all(started.map(async ({ service }) => {
     const present = instances.filter(({ isLive, workload }) =>
-      isLive && !hasEnded(workload) && workload.sourceRequest?.replica?.service === service!.name
+      isLive && !hasEnded(workload) && workload.sourceRequest?.replica?.service === service.name
     );
-    return (await Promise.all(present.map(receivesTraffic))).includes(true) ? [] : service!.name;
+    return (await Promise.all(present.map(receivesTraffic))).includes(true) ? [] : service.name;
   }));
   return workers.flat();
 }

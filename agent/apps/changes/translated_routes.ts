@@ -54,24 +54,24 @@ export function translatedRoutes(
   },
 ): TranslatedRoutes {
   const workloads = core.list().map(({ workload }) => workload).filter(({ sourceRequest }) => sourceRequest);
-  const services = store.desiredReleases(application).filter(({ service }) => mayBeTranslated(service!))
+  const services = store.desiredReleases(application).filter(({ service }) => mayBeTranslated(service))
     .map(({ service, replicaIds }) => {
-      const { name, sticky, template } = service!;
+      const { name, sticky, template } = service;
       // Take the HTTP port from a running replica if there is one. If the service's labels named no port,
       // only a replica knows which port its image exposes.
       const running = workloads.find(({ id }) => replicaIds.includes(id))?.sourceRequest;
       return {
         name,
         sticky,
-        port: httpPortsOf(running ?? template!)[PLAIN_HTTP_PORT],
-        isPortAssumed: running === undefined && template!.imagePortBelow > 0,
-        domains: template!.domains,
-        routes: template!.routing?.routes.map((route) => redacted(route, client)),
+        port: httpPortsOf(running ?? template)[PLAIN_HTTP_PORT],
+        isPortAssumed: running === undefined && template.imagePortBelow > 0,
+        domains: template.domains,
+        routes: template.routing?.routes.map((route) => redacted(route, client)),
       };
     });
   if (services.length === 0) return create(TranslatedRoutesSchema);
   const applications = [...store.names].filter((name) =>
-    store.releases(name).some(({ service }) => usesWebPort(service!.template!))
+    store.releases(name).some(({ service }) => usesWebPort(service.template))
   );
   const standalone = workloads
     .filter((each) => !hasEnded(each) && !each.sourceRequest!.replica && usesWebPort(each.sourceRequest!))

@@ -27,7 +27,7 @@ export async function requireSharedImageVolumes(services: readonly Service[], ch
   for (const heir of services.filter(({ isDisabled }) => !isDisabled)) {
     for (const source of services.filter(({ name }) => heir.volumesFrom.includes(name))) {
       if (!check.started.includes(heir) && !check.started.includes(source)) continue;
-      const mounted = [heir, source].flatMap(({ template }) => [...template!.mounts, ...template!.files])
+      const mounted = [heir, source].flatMap(({ template }) => [...template.mounts, ...template.files])
         .map(({ target }) => target);
       const missing = (await declaredBy(source, check)).filter((target) => !mounted.includes(target));
       if (missing.length === 0) continue;
@@ -43,7 +43,7 @@ async function declaredBy(
   { name, template }: Service,
   { images, action, isDryRun, signal }: Check,
 ): Promise<string[]> {
-  const { imageRef, imageDigest } = template!;
+  const { imageRef, imageDigest } = template;
   using scope = new AbortScope([signal], { timeoutMs: LOOKUP_MS });
   try {
     const version = { digest: imageDigest || undefined, signal: scope.signal };

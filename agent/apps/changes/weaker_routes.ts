@@ -49,7 +49,7 @@ export function checkRoutes(
     acceptsWeakerRoutes?: boolean;
   },
 ): string[] {
-  const present = current.bases.map(({ services }) => services.map(({ service }) => service!));
+  const present = current.bases.map(({ services }) => services.map(({ service }) => service));
   const losses = [
     ...new Set(
       present.flatMap((
@@ -96,9 +96,9 @@ export function weakerRoutes(present: readonly Service[], restored: readonly Ser
  */
 export function openedUrls(present: readonly Service[], restored: readonly Service[]): string[] {
   return present.flatMap(({ name, template }) => {
-    const port = privateUrlPort(template!);
+    const port = privateUrlPort(template);
     const next = restored.find((each) => each.name === name)?.template;
-    if (port === undefined || next === undefined || isPublic(template!, port)) return [];
+    if (port === undefined || next === undefined || isPublic(template, port)) return [];
     const isOpened = allDomainsOf(next).length > 0 || isPublic(next, port);
     return isOpened ? `the service "${name}", whose URL is private, would be open to the internet` : [];
   });
@@ -118,8 +118,8 @@ function isPublic(template: VmSpawnRequest, port: number): boolean {
 
 /** Returns a service's routes. A service that is exposed without routes has open ones. */
 function routesOf({ name: service, template }: Service): Route[] {
-  const { routing, domains, publish, imagePortBelow } = template!;
-  const isExposed = usesHttp(template!) || publish.length > 0 || imagePortBelow > 0;
+  const { routing, domains, publish, imagePortBelow } = template;
+  const isExposed = usesHttp(template) || publish.length > 0 || imagePortBelow > 0;
   const rules = routing?.routes.flatMap(validRule) ?? [...isExposed ? [""] : [], ...domains].map(openRule);
   return rules.map((rule) => ({ ...rule, service }));
 }

@@ -7,7 +7,7 @@ import { replicaCount } from "./releases.ts";
 
 /** Parses the template of a service. Throws `invalid` if it is malformed. */
 export function specOf({ template }: Service): WorkloadSpec {
-  return parseSpawn(template!, { nodeName: template!.node, reservedPorts: new Set(), isService: true });
+  return parseSpawn(template, { nodeName: template.node, reservedPorts: new Set(), isService: true });
 }
 
 /**

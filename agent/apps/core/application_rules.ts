@@ -28,20 +28,20 @@ export function applicationRules(
   };
   return {
     revisions: revisions.map(({ services }) => {
-      const withUrl = services.map(({ service }) => service!).filter(({ template }) =>
-        sharedPortsOf(template!).length > 0
+      const withUrl = services.map(({ service }) => service).filter(({ template }) =>
+        sharedPortsOf(template).length > 0
       );
       return services.map(({ service, replicaIds }) => {
-        const { name, template } = service!;
+        const { name, template } = service;
         const isOnly = withUrl.length === 1 && withUrl[0] === service;
         return {
           id: `${application}/${name}`,
           aliases: [serviceLabel(application, name), ...isOnly ? [application] : []],
-          domains: publishedDomains(template!, onInvalid),
-          rules: sharedRulesOf(template!),
-          hostPorts: sharedPortsOf(template!),
+          domains: publishedDomains(template, onInvalid),
+          rules: sharedRulesOf(template),
+          hostPorts: sharedPortsOf(template),
           replicaIds,
-          ...template!.routing?.hasHostPort && { hasHostPort: true },
+          ...template.routing?.hasHostPort && { hasHostPort: true },
         };
       }).filter(({ rules, domains }) => rules !== undefined || domains.length > 0);
     }),

@@ -94,7 +94,7 @@ export function planCapacity(
     Object.fromEntries(some.flatMap((bundle) => bundle.ids.map((id) => [id, chosen.get(bundle)!])));
   const nodes = nodesOf(bundles);
   const volumes = replicas.flatMap(({ id, service }) =>
-    requestedVolumes(service.template!).map((name) => [name, nameOf(nodes[id])])
+    requestedVolumes(service.template).map((name) => [name, nameOf(nodes[id])])
   );
   return { plannedNodes: nodesOf(planned), volumeNodes: Object.fromEntries(volumes) };
 }
@@ -110,10 +110,10 @@ function bundlesOf(replicas: readonly NewReplica[]): Bundle[] {
     ids: members.map(({ id }) => id),
     services: [...new Set(members.map(({ service }) => service.name))],
     isOnePerNode: members.some(({ service: { template } }) =>
-      template!.onePerNode && pinnedDirectories(template!).length > 0
+      template.onePerNode && pinnedDirectories(template).length > 0
     ),
     images: members.flatMap(({ service }) =>
-      requestedVolumes(service.template!).length > 0 ? imageKeys(service) : []
+      requestedVolumes(service.template).length > 0 ? imageKeys(service) : []
     ),
     preferenceOf: members[0].preferenceOf,
     needs: total(members.map((member) => lastingNeeds(member, replicas))),
@@ -127,8 +127,8 @@ function bundlesOf(replicas: readonly NewReplica[]): Bundle[] {
  */
 function tiesOf(replica: NewReplica, all: readonly NewReplica[]): string[] {
   const directoriesOf = ({ service: { template } }: NewReplica) =>
-    template!.onePerNode ? [] : pinnedDirectories(template!);
-  const owner = joinedWorkload(replica.service.template!);
+    template.onePerNode ? [] : pinnedDirectories(template);
+  const owner = joinedWorkload(replica.service.template);
   // Find the replicas that mount the same host path as this one, and so must run on the same node. Leave out
   // those that no node admits together with this replica; for them, the path refers to a different directory
   // on another node.
@@ -137,7 +137,7 @@ function tiesOf(replica: NewReplica, all: readonly NewReplica[]): string[] {
     other.nodeIds.some((id) => replica.nodeIds.includes(id))
   );
   return [
-    ...requestedVolumes(replica.service.template!),
+    ...requestedVolumes(replica.service.template),
     ...owner === undefined ? [] : [`replica/${owner}`],
     ...sharers.map(({ service }) => `folder/${service.name}`),
   ];

@@ -32,14 +32,14 @@ export function dataChanges(situation: Situation): DataChange[] {
     const slotId = slotIdOf(application, replica);
     const predecessor = predecessors.get(slotId);
     if (rollout.servingIds.includes(replica.id) || !mayHaveStarted(situation, replica)) return [];
-    const own = replica.release.service!;
+    const own = replica.release.service;
     const sharers = serving.services
-      .map(({ service }) => service!.name === own.name ? predecessor?.release.service ?? service! : service!)
+      .map(({ service }) => service.name === own.name ? predecessor?.release.service ?? service : service)
       .filter((old) =>
         writeSameData(own, old) || sharesMounts([own.name, old.name], target.sharedData) ||
         (old.name === own.name && declaredBy(slotId).length > 0)
-      ).map(({ name, template }) => imageOf(name, template!));
-    const image = imageOf(own.name, instances.get(replica.id)?.workload.sourceRequest ?? own.template!);
+      ).map(({ name, template }) => imageOf(name, template));
+    const image = imageOf(own.name, instances.get(replica.id)?.workload.sourceRequest ?? own.template);
     if (isRecorded(image, sharers)) return [];
     const outdated = sharers.filter((old) => old.service === own.name || !keepsImage(target, old));
     return outdated.length > 0 ? { replica, outdated: outdated.map(({ service }) => service) } : [];
@@ -54,13 +54,13 @@ export function replicasToStop(situation: Situation, partial: AppRevision): Desi
   const { rollout, instances, memory, isStopped } = situation;
   const names = dataChanges(situation).flatMap((
     each,
-  ) => [each.replica.release.service!.name, ...each.outdated]);
+  ) => [each.replica.release.service.name, ...each.outdated]);
   const isHopeless = (step: string) => memory.failureOf(step)?.isFinal || memory.failureOf(step)?.hasRun;
   const isBroken = (id: string) =>
     isStopped(id) || instances.get(id)?.workload.status === "failed" || isCrashing(instances.get(id)) ||
     (!instances.has(id) && [`pull ${id}`, `start ${id}`].some(isHopeless));
   const services = partial.services.filter(({ service, replicaIds }) =>
-    names.includes(service!.name) && replicaIds.some((id) => !rollout.servingIds.includes(id) && isBroken(id))
+    names.includes(service.name) && replicaIds.some((id) => !rollout.servingIds.includes(id) && isBroken(id))
   );
   return desiredReplicas({ services }).filter(({ id }) =>
     !rollout.servingIds.includes(id) && !hasCompleted(situation, id) &&
@@ -93,7 +93,7 @@ function mayHaveStarted(situation: Situation, { id, release }: DesiredReplica): 
   // report that. It cannot have if its last report still lists the old replica.
   const isListed = (oldId: string) =>
     absentNodes().some(({ workloads }) => workloads?.some((each) => each.id === oldId));
-  const oldIds = serving!.services.find(({ service }) => service!.name === release.service!.name)?.replicaIds;
+  const oldIds = serving!.services.find(({ service }) => service.name === release.service.name)?.replicaIds;
   return rollout.halted.some((halted) =>
     oldIds?.includes(halted.id) && !isLive(halted.nodeId) && !instances.has(halted.id) && !isListed(halted.id)
   );
@@ -101,15 +101,15 @@ function mayHaveStarted(situation: Situation, { id, release }: DesiredReplica): 
 
 function keepsImage({ services }: AppRevision, old: RunImage): boolean {
   return services.some(({ service }) =>
-    service!.name === old.service && isSameImage(imageOf(old.service, service!.template!), old)
+    service.name === old.service && isSameImage(imageOf(old.service, service.template), old)
   );
 }
 
 /** Returns whether a new and an old service can both write to the same files. */
 function writeSameData(own: Service, old: Service): boolean {
   const [next, before] = [own, old].map(({ template }): VmSpawnRequest => ({
-    ...template!,
-    mounts: template!.mounts.filter(({ readOnly }) => !readOnly),
+    ...template,
+    mounts: template.mounts.filter(({ readOnly }) => !readOnly),
   }));
   // The update has converted a bind-mounted directory to a volume, which the old version would mount too.
   const isConverted = ({ type, source, target }: Mount) =>

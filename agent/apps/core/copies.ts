@@ -74,20 +74,20 @@ export function withCopies(
     ) => ({
       ...service,
       declaredMinCopies: volumeMinCopies === declaredMin ? undefined : declaredMin,
-      template: { ...service.template!, volumeCopies, volumeMinCopies },
+      template: { ...service.template, volumeCopies, volumeMinCopies },
     });
     // `declaredCopies` is undefined for a service that was converted from a standalone workload. It is then
     // unknown whether the service's number of volume copies was set explicitly, so use the larger of that
     // number and the application's.
     const count = service.declaredCopies === undefined
-      ? Math.max(service.template!.volumeCopies, copies)
+      ? Math.max(service.template.volumeCopies, copies)
       : service.declaredCopies || copies;
     const minimum = declaredMin || (count === 1 ? 0 : minCopies);
     const same = earlier.find(({ service: before }) =>
-      before!.name === service.name && isSameTemplate(before!, asking(before!.template!))
+      before!.name === service.name && isSameTemplate(before!, asking(before!.template))
     );
     if (same === undefined) return asking({ volumeCopies: count, volumeMinCopies: minimum });
-    const before = same.service!.template!;
+    const before = same.service.template;
     const volumes = volumesOf(same);
     const isMoot = count === 0 || volumes?.every(({ wanted }) => count === 1 && wanted === 1);
     const isMinimumMoot = volumes?.length === 0 && before.volumeMinCopies <= (count || Infinity);
@@ -100,12 +100,12 @@ export function withCopies(
 
 /** Returns the number of volume copies that a service declares, or 0 if it declares none. */
 export function declaredCopies(service: Service): number {
-  return service.declaredCopies ?? service.template!.volumeCopies;
+  return service.declaredCopies ?? service.template.volumeCopies;
 }
 
 /** Returns the `min_copies` that a service declares, or 0 if it declares none. */
 export function declaredMinCopies(service: Service): number {
-  return service.declaredMinCopies ?? service.template!.volumeMinCopies;
+  return service.declaredMinCopies ?? service.template.volumeMinCopies;
 }
 
 /**
@@ -119,7 +119,7 @@ export function isSameCopies(
   const choiceOf = (service: Service) => `${declaredCopies(service)} ${declaredMinCopies(service)}`;
   const declared = new Map(services.map((service) => [service.name, choiceOf(service)]));
   return (revision.copies ?? 0) === copies && revision.minCopies === minCopies &&
-    revision.services.every(({ service }) => choiceOf(service!) === declared.get(service!.name));
+    revision.services.every(({ service }) => choiceOf(service) === declared.get(service.name));
 }
 
 /**
@@ -139,6 +139,6 @@ export function undeclaredOf(services: readonly Service[]): Undeclared {
   const others = services.filter((service) => declaredCopies(service) === 0);
   return {
     services: others.map(({ name }) => name),
-    volumes: others.flatMap(({ template }) => requestedVolumes(template!)),
+    volumes: others.flatMap(({ template }) => requestedVolumes(template)),
   };
 }

@@ -8,10 +8,14 @@ const volume = (wanted: number, requested = wanted) => ({ wanted, requested });
 Deno.test("volumes tell the --copies of an application only if all were asked for it", () => {
   assert.equal(copiesOfVolumes([volume(2), volume(1, 2)]), 2);
   for (
-    const volumes of [[], [volume(1)], [volume(2, 0)], [volume(1, 2)], [volume(2), volume(1, 0)], [
-      volume(2),
-      volume(3),
-    ]]
+    const volumes of [
+      [],
+      [volume(1)],
+      [volume(2, 0)],
+      [volume(1, 2)],
+      [volume(2), volume(1, 0)],
+      [volume(2), volume(3)],
+    ]
   ) {
     assert.equal(copiesOfVolumes(volumes), 0, JSON.stringify(volumes));
   }
@@ -32,7 +36,7 @@ Deno.test("a service gets another number of copies only if that can change a vol
       create(ServiceReleaseSchema, { service: { template: { imageRef: "db:1", volumeCopies: before } } }),
     ];
     const service = create(ServiceSchema, { declaredCopies: declared, template: { imageRef } });
-    return withCopies([service], { copies, earlier, volumesOf: () => volumes })[0].template!.volumeCopies;
+    return withCopies([service], { copies, earlier, volumesOf: () => volumes })[0].template.volumeCopies;
   };
   assert.equal(next({ copies: 2, volumes: [volume(1)] }), 2);
   assert.equal(next({ copies: 2, volumes: [] }), 0);
@@ -51,5 +55,5 @@ Deno.test("--min-copies applies to services that declare none, and can be withdr
     create(ServiceSchema, { declaredCopies: 0, template: { volumeMinCopies } });
   const flagged = apply(declaring(0), 1);
   const all = [flagged, apply(flagged, 0), apply(declaring(2), 1), apply(declaring(0), 2, 1)];
-  assert.deepEqual(all.map(({ template }) => template!.volumeMinCopies), [1, 0, 2, 0]);
+  assert.deepEqual(all.map(({ template }) => template.volumeMinCopies), [1, 0, 2, 0]);
 });

@@ -34,7 +34,7 @@ export class DependencyWatch {
     );
     this.#healthy.set(application, healthy);
     if (before === undefined || healthy.isSubsetOf(before)) return [];
-    const services = releases().map(({ service }) => service!);
+    const services = releases().map(({ service }) => service);
     const expected = new Set(
       instances.filter(({ workload }) => workload.status !== "completed").map(serviceOf),
     );

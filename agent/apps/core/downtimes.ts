@@ -52,7 +52,7 @@ export class Downtimes {
       ({ workload }) => workload.sourceRequest?.replica?.service,
     );
     return services.flatMap(({ service, replicaIds }): Problem | [] => {
-      const { name } = service!;
+      const { name } = service;
       const instances = present.get(name) ?? [];
       const ids = [...replicaIds, ...instances.map(({ workload }) => workload.id)];
       const isStopped = !stoppedForUpdate.includes(name) &&

@@ -25,7 +25,7 @@ export function nodesFor(
   },
 ): ReplicaNode[] {
   if (isDisabled) return [];
-  const constraints = parseConstraints(template!.constraints);
+  const constraints = parseConstraints(template.constraints);
   const eligible = live.filter((node) => brokenConstraint(constraints, node) === undefined);
   const open = eligible.filter(({ cordoned }) => !cordoned);
   const has = (nodes: readonly { id: string }[], { id }: { id: string }) =>
@@ -52,7 +52,7 @@ export function nodesFor(
  * do not tie other services to the node.
  */
 export function onNode(service: Service, { id }: Pick<ReplicaNode, "id">): Service {
-  const template = service.template!;
+  const template = service.template;
   const own = (volume: string) => volume + nodeSuffix(id);
   const mounts = template.mounts.map((mount) => {
     if (mount.type === "volume") return { ...mount, source: own(mount.source) };

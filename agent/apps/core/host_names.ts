@@ -42,7 +42,7 @@ export function inheritedNames(
   for (const replica of desiredReplicas({ services: releases })) {
     const { id, release } = replica;
     const request = requests.get(id);
-    if (!usesDefaultHostname(release.service!.template!)) continue;
+    if (!usesDefaultHostname(release.service.template)) continue;
     const given = request === undefined ? release.hostnames[id] : request.hostname || request.name;
     names[slotIdOf(application, replica)] = given || id;
   }
@@ -59,7 +59,7 @@ export function withHostnames(
   release: ServiceRelease,
   { application, inherited }: { application: string; inherited: InheritedNames },
 ): ServiceRelease {
-  if (!usesDefaultHostname(release.service!.template!)) return release;
+  if (!usesDefaultHostname(release.service.template)) return release;
   const entries = desiredReplicas({ services: [release] }).map((replica) => {
     const slotId = slotIdOf(application, replica);
     return [replica.id, inherited[slotId] ?? defaultHostname(slotId)];

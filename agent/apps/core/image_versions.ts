@@ -49,8 +49,8 @@ export function imageNames(a: RunImage, b: RunImage): string[] {
  */
 export function runImages(releases: readonly ServiceRelease[]): RunImage[] {
   const images = new Map<string, RunImage>();
-  for (const { name, template, isDisabled } of releases.map(({ service }) => service!)) {
-    const { imageRef, imageDigest } = template!;
+  for (const { name, template, isDisabled } of releases.map(({ service }) => service)) {
+    const { imageRef, imageDigest } = template;
     const digest = imageDigest || imageRef.split("@").at(1);
     if (digest && !isDisabled && !images.has(name)) images.set(name, { service: name, imageRef, digest });
   }
@@ -82,9 +82,9 @@ export function keptDigest(
   { before, known }: { before: readonly Service[]; known?: KnownVersion },
 ): string {
   if (known?.isPending) return known.digest;
-  const users = before.filter((each) => each.template!.imageRef === template!.imageRef);
+  const users = before.filter((each) => each.template.imageRef === template.imageRef);
   const earlier = users.find((each) => each.name === name) ?? users.at(0);
-  return earlier?.template?.imageDigest || (known?.digest ?? "");
+  return earlier?.template.imageDigest || (known?.digest ?? "");
 }
 
 /** Returns the version entry for an image tag that was just pulled. */
@@ -101,8 +101,8 @@ export function pulledVersion(
  */
 export function takenVersions(known: readonly KnownVersion[], services: readonly Service[]): KnownVersion[] {
   return known.filter(({ imageRef, digest, isPending }) => {
-    const users = services.filter(({ template }) => template!.imageRef === imageRef);
-    return isPending && users.length > 0 && users.every(({ template }) => template!.imageDigest === digest);
+    const users = services.filter(({ template }) => template.imageRef === imageRef);
+    return isPending && users.length > 0 && users.every(({ template }) => template.imageDigest === digest);
   }).map((version) => ({ ...version, isPending: false }));
 }
 
@@ -117,7 +117,7 @@ export function servingVersions(
 ): KnownVersion[] {
   return known.flatMap((version) => {
     const digests = services.flatMap(({ template }) =>
-      template!.imageRef === version.imageRef ? template!.imageDigest || [] : []
+      template.imageRef === version.imageRef ? template.imageDigest || [] : []
     );
     const stays = version.isPending || digests.length === 0 || digests.includes(version.digest);
     return stays ? [] : { ...version, digest: digests[0] };

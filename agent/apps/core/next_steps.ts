@@ -134,7 +134,7 @@ function roll(situation: Situation): AppStep[] {
     starts.stop(instance, delayOf(situation, instance));
   }
   for (const replica of starts.rolling.returning) {
-    const limitMs = READY_MS + (replica.release.service!.template!.health?.startPeriodMs ?? 0);
+    const limitMs = READY_MS + (replica.release.service.template.health?.startPeriodMs ?? 0);
     if (memory.hasHeld(`returning ${replica.id}`, limitMs, nowMs)) {
       return failed(situation, replica, `it is not ready after ${limitMs / 60_000} minutes`);
     }
@@ -145,7 +145,7 @@ function roll(situation: Situation): AppStep[] {
     if (isOver(situation, replica)) continue;
     if (!serving.has(id) && !isReady(situation, replica)) areReady = false;
     if (instances.has(id) || staysDown(situation, id)) continue;
-    const wait = waitOf(situation, service!);
+    const wait = waitOf(situation, service);
     if (wait === undefined) starts.rollOut(replica);
     else if (wait.hasLimit && memory.hasHeld(`waiting ${id}`, READY_MS, nowMs)) {
       return failed(situation, replica, `it waits: ${wait.reason}`);
@@ -170,7 +170,7 @@ function rollBack(situation: Situation): AppStep[] {
     const successor = instances.values().find((
       { isLive, workload, workload: { sourceRequest, status, generation } },
     ) =>
-      sourceRequest?.replica?.service === service!.name && sourceRequest.replica.slot === slot &&
+      sourceRequest?.replica?.service === service.name && sourceRequest.replica.slot === slot &&
       failoverOf(workload, { hasVolumes: true }).failsOver &&
       (!isLive || (status === "starting" && generation > 1n))
     );
@@ -207,10 +207,10 @@ function awaitsDependency(
   { replica, desired }: { replica: DesiredReplica; desired: readonly DesiredReplica[] },
 ): boolean {
   const { instances, memory, nowMs } = situation;
-  const { dependsOn } = replica.release.service!;
+  const { dependsOn } = replica.release.service;
   if (dependsOn.length === 0) return false;
   const replicas = desired.flatMap(({ id, release }) => {
-    const service = release.service!.name;
+    const service = release.service.name;
     const instance = instances.get(id);
     if (instance?.isLive) return { service, state: instance.workload };
     const isExpected = instance === undefined
@@ -269,7 +269,7 @@ function keep(
     if (replica.node !== undefined && !isDue(situation, replica)) continue;
     const isNew = unstarted.includes(id);
     if (
-      isNew && waitOf({ ...situation, target: situation.serving! }, replica.release.service!) !== undefined
+      isNew && waitOf({ ...situation, target: situation.serving! }, replica.release.service) !== undefined
     ) continue;
     // Wait before restarting a missing replica, because some node may be about to report it. A global replica
     // is bound to one node, so it needs no such wait.
@@ -331,7 +331,7 @@ function staysDown({ rollout }: Situation, id: string): boolean {
  */
 function followNodes(situation: Situation): AppStep[] {
   const { serving, instances, memory, nowMs } = situation;
-  const services = serving?.services.filter(({ service }) => service!.isGlobal) ?? [];
+  const services = serving?.services.filter(({ service }) => service.isGlobal) ?? [];
   if (services.length === 0) return [];
   // Schedule another check, because nodes that join or leave do not trigger an evaluation of the application.
   memory.wakeAt(nowMs + SWEEP_MS);
@@ -347,8 +347,8 @@ function followNodes(situation: Situation): AppStep[] {
       if (isLost) ids.push(id);
       return !isLost;
     };
-    const nodes = nodesFor(release.service!, { live, before: release.nodes, keeps });
-    const owner = services.find(({ service }) => service!.name === joinedService(release.service!.template!));
+    const nodes = nodesFor(release.service, { live, before: release.nodes, keeps });
+    const owner = services.find(({ service }) => service.name === joinedService(release.service.template));
     return !isDeepStrictEqual(nodes.filter((node) => !owner || replicaOn(owner, node)), release.nodes);
   });
   return changed.length > 0 ? [{ kind: "follow", ids }] : [];
@@ -374,7 +374,7 @@ function separatedNetworkOwners(
 ): string[] {
   return desired.flatMap(({ id, release }) => {
     const own = instances.get(id);
-    const owner = instances.get(joinedWorkload(release.service!.template!) ?? "");
+    const owner = instances.get(joinedWorkload(release.service.template) ?? "");
     if (!own?.isLive || !owner?.isLive || hasEnded(own.workload) || own.nodeId === owner.nodeId) return [];
     return memory.hasHeld(`apart ${id}`, APART_MS, nowMs) ? owner.workload.id : [];
   });
@@ -415,7 +415,7 @@ function succeeded(situation: Situation, desired: readonly DesiredReplica[]): Ap
       addedIds: [],
       drainedIds: [],
       servingIds,
-      servingServices: [...new Set(desired.map(({ release }) => release.service!.name))],
+      servingServices: [...new Set(desired.map(({ release }) => release.service.name))],
       neverHealthy: neverHealthy(situation),
       completedIds: servingIds.filter((id) => hasCompleted(situation, id)),
       changedAtMs: BigInt(nowMs),
@@ -434,7 +434,7 @@ function failed(situation: Situation, { id, slot, release }: DesiredReplica, rea
   const kept = keptReplicas(situation);
   const { rollout = situation.rollout, partial } = kept.length > 0 ? partialRevision(situation, kept) : {};
   const stoppedIds = partial === undefined ? [] : replicasToStop(situation, partial).map((each) => each.id);
-  const name = release.service!.name;
+  const name = release.service.name;
   const problem = `replica ${slot} of "${name}": ${reason}`;
   const failures = withFailure(rollout.failures, revision, problem);
   return [{
@@ -504,8 +504,8 @@ export function removalSteps(situation: RemovalSituation): AppStep[] {
 function isNeeded({ instances, target }: RemovalSituation, { workload }: ListedInstance): boolean {
   const name = serviceOf(workload);
   const dependents = new Set(
-    target?.services.filter(({ service }) => service!.dependsOn.some((each) => each.service === name))
-      .map(({ service }) => service!.name),
+    target?.services.filter(({ service }) => service.dependsOn.some((each) => each.service === name))
+      .map(({ service }) => service.name),
   );
   return instances.values().some(({ isLive, workload: other }) =>
     isLive && dependents.has(serviceOf(other) ?? "") && !hasReason(other, "removing-container")

@@ -82,11 +82,11 @@ export function partialRevision(
   const { target, rollout, instances } = situation;
   const serving = situation.serving!;
   const names = updatedServices(situation, kept);
-  const updated = target.services.filter(({ service }) => names.has(service!.name))
+  const updated = target.services.filter(({ service }) => names.has(service.name))
     .map((release) => keptRelease(release, { situation, kept }));
   const services = withValidDependencies([
     ...updated,
-    ...serving.services.filter(({ service }) => !names.has(service!.name)),
+    ...serving.services.filter(({ service }) => !names.has(service.name)),
   ]);
   const partial = {
     ...target,
@@ -113,7 +113,7 @@ export function partialRevision(
       // they depend on are ready.
       servingIds: ids.filter((id) => rollout.servingIds.includes(id) || instances.has(id)),
       servingServices: services.filter(({ replicaIds }) => replicaIds.length > 0).map(({ service }) =>
-        service!.name
+        service.name
       ),
       neverHealthy: neverHealthy({ ...situation, target: partial }),
       addedIds: rollout.addedIds.filter(isOfOthers),
@@ -135,7 +135,7 @@ export function spreadingFailure(situation: Situation): DesiredReplica | undefin
     ),
   );
   const images = dataWriters(situation).filter((each) => busySlots.has(slotIdOf(application, each)))
-    .map(({ release }) => release.service!.template!.imageRef);
+    .map(({ release }) => release.service.template.imageRef);
   return desiredReplicas(target).find((replica) => {
     const { health, sourceRequest } = instances.get(replica.id)?.workload ?? {};
     return health === "unhealthy" && rollout.servingIds.includes(replica.id) &&
@@ -154,7 +154,7 @@ export function awaitsSuccessor({ serving, instances }: Situation, { workload }:
   const request = workload.sourceRequest;
   if (request?.replica === undefined || hasData(request) || !isServing(workload)) return false;
   const { service: name, revision } = request.replica;
-  const release = serving?.services.find(({ service }) => service!.name === name);
+  const release = serving?.services.find(({ service }) => service.name === name);
   const successors = (release?.replicaIds ?? []).flatMap((id) => instances.get(id)?.workload ?? []);
   return !successors.some(isServing) &&
     successors.some(({ status, sourceRequest }) =>
@@ -182,7 +182,7 @@ function dataWriters(situation: Situation): DesiredReplica[] {
     const { id, release } = replica;
     if (rollout.servingIds.includes(id)) return false;
     const mounts = [
-      ...release.service!.template!.mounts,
+      ...release.service.template.mounts,
       ...instances.get(id)?.workload.sourceRequest?.mounts ?? [],
     ];
     return hasData({ mounts: mounts.filter(({ readOnly }) => !readOnly) }) ||
@@ -198,29 +198,29 @@ function dataWriters(situation: Situation): DesiredReplica[] {
 function updatedServices(situation: Situation, kept: readonly DesiredReplica[]): Set<string> {
   const { application, target, serving, instances } = situation;
   const [before, after] = [serving!, target].map(({ services }) =>
-    new Map(services.map(({ service }) => [service!.name, service!]))
+    new Map(services.map(({ service }) => [service.name, service]))
   );
-  const replicas = Map.groupBy(desiredReplicas(target), ({ release }) => release.service!.name);
+  const replicas = Map.groupBy(desiredReplicas(target), ({ release }) => release.service.name);
   const isIntact = (name: string) =>
     (replicas.get(name) ?? []).every((each) => failureOf(situation, each) === undefined);
   const isWaiting = (name: string) =>
     isIntact(name) && !replicas.get(name)?.some(({ id }) => instances.has(id));
   const names = new Set([
-    ...kept.map(({ release }) => release.service!.name),
+    ...kept.map(({ release }) => release.service.name),
     ...dataChanges(situation).flatMap(({ outdated }) => outdated),
   ]);
   // This loop adds services to `names`, and then visits the added ones too.
   for (const name of names) {
     const own = after.get(name);
-    for (const old of before.values()) if (joinedService(old.template!) === name) names.add(old.name);
+    for (const old of before.values()) if (joinedService(old.template) === name) names.add(old.name);
     if (own === undefined) continue;
-    const owner = joinedService(own.template!);
+    const owner = joinedService(own.template);
     if (owner !== undefined) names.add(owner);
     for (const { service } of own.dependsOn) {
       if (!before.has(service) && isIntact(service)) names.add(service);
     }
-    const mayMigrate = kept.some((each) => each.release.service!.name === name && !isReady(situation, each));
-    const sharesData = (other?: Service) => other !== undefined && shareFiles(own.template!, other.template!);
+    const mayMigrate = kept.some((each) => each.release.service.name === name && !isReady(situation, each));
+    const sharesData = (other?: Service) => other !== undefined && shareFiles(own.template, other.template);
     for (const old of before.values()) {
       // Decide whether the service `old` must stay at its new version together with this service, because the
       // old version of `old` shared data with this service. Rolling `old` back is unsafe if its new version
@@ -257,18 +257,18 @@ function keptRelease(
   { situation, kept }: { situation: Situation; kept: readonly DesiredReplica[] },
 ): ServiceRelease {
   const { application, serving, instances } = situation;
-  const { name, template, isGlobal } = release.service!;
+  const { name, template, isGlobal } = release.service;
   const running = release.replicaIds.map((id) => instances.get(id)?.workload.sourceRequest?.imageDigest).find(
     Boolean,
   );
-  const imageDigest = template!.imageRef.includes("@")
-    ? template!.imageDigest
-    : template!.imageDigest || (running ?? "");
-  const service = { ...release.service!, template: { ...template!, imageDigest } };
+  const imageDigest = template.imageRef.includes("@")
+    ? template.imageDigest
+    : template.imageDigest || (running ?? "");
+  const service = { ...release.service, template: { ...template, imageDigest } };
   const isKept = (id: string) => kept.some((each) => each.id === id);
-  const old = serving!.services.find((each) => each.service!.name === name);
+  const old = serving!.services.find((each) => each.service.name === name);
   if (old === undefined || !release.replicaIds.some(isKept)) return { ...release, service };
-  const hasOwnData = isGlobal || !shareData(old.service!.template!, template!);
+  const hasOwnData = isGlobal || !shareData(old.service.template, template);
   const oldIds = new Map(
     desiredReplicas({ services: [old] }).map((each) => [slotIdOf(application, each), each.id]),
   );
@@ -276,7 +276,7 @@ function keptRelease(
   const replicaIds = desiredReplicas({ services: [release] }).map((replica) => {
     const oldId = oldIds.get(slotIdOf(application, replica));
     if (!hasOwnData || oldId === undefined || oldId === replica.id || isKept(replica.id)) return replica.id;
-    outdated[oldId] = old.outdated[oldId] ?? old.service!;
+    outdated[oldId] = old.outdated[oldId] ?? old.service;
     return oldId;
   });
   // If the failed update has scaled the service up, drop the added replicas again, except for those that keep
@@ -291,14 +291,14 @@ function keptRelease(
  * earlier releases in the list.
  */
 function withValidDependencies(releases: readonly ServiceRelease[]): ServiceRelease[] {
-  const names = new Set(releases.map(({ service }) => service!.name));
+  const names = new Set(releases.map(({ service }) => service.name));
   const valid: Service[] = [];
   return releases.map((release) => {
-    const own = release.service!;
+    const own = release.service;
     const dependsOn = own.dependsOn.filter(({ service }) =>
       names.has(service) && !allDependencies(valid, service).some((each) => each.service === own.name)
     );
     valid.push({ ...own, dependsOn });
-    return { ...release, service: valid.at(-1) };
+    return { ...release, service: valid.at(-1)! };
   });
 }

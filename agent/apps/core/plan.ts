@@ -33,14 +33,14 @@ export function changesBetween(
   before: readonly ServiceRelease[],
   after: readonly ServiceRelease[],
 ): ServiceChange[] {
-  const known = new Map(before.map((release) => [release.service!.name, release]));
+  const known = new Map(before.map((release) => [release.service.name, release]));
   const changes = after.map((release) => {
-    const { name } = release.service!;
+    const { name } = release.service;
     const earlier = known.get(name);
     known.delete(name);
     const fields = [
-      ...fieldChanges(earlier?.service, release.service!),
-      ...exitChanges(earlier?.service, release.service!),
+      ...fieldChanges(earlier?.service, release.service),
+      ...exitChanges(earlier?.service, release.service),
       ...nodeChanges(earlier, release),
     ];
     return create(ServiceChangeSchema, { service: name, action: actionOf(earlier, release, fields), fields });
@@ -83,7 +83,7 @@ function actionOf(
 }
 
 function exitChanges(before: Service | undefined, after: Service): FieldChange[] {
-  if (before?.template?.restart !== "" || before.exitIsFinal || !after.exitIsFinal) return [];
+  if (before?.template.restart !== "" || before.exitIsFinal || !after.exitIsFinal) return [];
   return [
     create(FieldChangeSchema, { field: AFTER_EXIT_FIELD, before: "restarted", after: "not restarted" }),
   ];
@@ -124,23 +124,23 @@ function settingsOf(service: Service): Record<string, string> {
   };
   const settings: Record<string, string> = {
     replicas: String(replicaCount(service)),
-    ...service.template!.homeTie && { tied_to: service.template!.homeTie.node },
+    ...service.template.homeTie && { tied_to: service.template.homeTie.node },
   };
   for (const [name, value] of Object.entries({ ...rest, ...fields })) {
     const isOmitted = ["name", "replicas", "is_disabled", "home_tie", "exit_is_final"].includes(name);
     if (!isOmitted && !name.startsWith("declared_")) settings[name] = textOf(value);
   }
-  if (service.template!.backup !== undefined) settings.backup = backupText(service.template!.backup);
+  if (service.template.backup !== undefined) settings.backup = backupText(service.template.backup);
   if ("private_labels" in settings) {
     settings.private_labels = JSON.stringify(Object.entries(service.privateLabels).sort());
   }
-  if ("publish" in settings) settings.publish = service.template!.publish.map(publishedText).join(" ");
+  if ("publish" in settings) settings.publish = service.template.publish.map(publishedText).join(" ");
   if (routing !== undefined) {
-    const { users, headers, routes } = routingTexts(service.template!.routing!);
+    const { users, headers, routes } = routingTexts(service.template.routing!);
     Object.assign(settings, { routes }, users !== "" && { passwords: users }, headers !== "" && { headers });
   }
   for (const entry of env) settings[`env ${entry.split("=", 1)[0]}`] = entry;
-  for (const [name, value] of Object.entries(service.template!.labels)) {
+  for (const [name, value] of Object.entries(service.template.labels)) {
     settings[`label ${name}`] = `=${value}`;
   }
   for (const file of files) settings[`file ${file.target}`] = textOf(file);
@@ -248,9 +248,9 @@ export function earlierRevision(
  */
 function declared({ services }: AppRevision): ServiceRelease[] {
   return services.map((release) => {
-    const service = release.service!;
+    const service = release.service;
     const template = {
-      ...service.template!,
+      ...service.template,
       backup: service.declaredBackup,
       volumeCopies: declaredCopies(service),
       volumeMinCopies: declaredMinCopies(service),

@@ -51,8 +51,8 @@ export interface Observed {
 /** Returns the current problems of these services, at most one per service. */
 export function problemsOf(services: readonly ServiceRelease[], observed: Observed): Problem[] {
   return services.flatMap(({ service, replicaIds, nodes }): Problem | [] => {
-    const { name } = service!;
-    if (service!.isGlobal && !service!.isDisabled && nodes.length === 0) {
+    const { name } = service;
+    if (service.isGlobal && !service.isDisabled && nodes.length === 0) {
       const predicate = "is down: no schedulable node meets its constraints";
       return problemOf(name, { status: "down", isTotal: true, predicate });
     }
@@ -116,7 +116,7 @@ export function unavailableIds(
 ): string[] {
   const { instances, addedIds = [] } = observed;
   const successors = addedIds.filter((id) =>
-    instances.get(id)?.workload.sourceRequest?.replica?.service === service!.name &&
+    instances.get(id)?.workload.sourceRequest?.replica?.service === service.name &&
     !replicaIds.includes(id) && isAvailable(id, observed)
   );
   const staysAsleep = (id: string) => instances.has(id) && failsToWake(instances.get(id)!.workload);

@@ -25,7 +25,7 @@ function isJob(situation: Situation, name: string): boolean {
 
 function isAwaited({ target }: Situation, { name, condition }: { name: string; condition: string }): boolean {
   return target.services.some(({ service }) =>
-    service!.dependsOn.some((each) => each.service === name && each.condition === condition)
+    service.dependsOn.some((each) => each.service === name && each.condition === condition)
   );
 }
 
@@ -34,7 +34,7 @@ function isAwaited({ target }: Situation, { name, condition }: { name: string; c
  * the same name, and that the new revision removes no service, since a removal could be a rename.
  */
 function replacesNothing({ target, rollout }: Situation, name: string): boolean {
-  const names = new Set(target.services.map(({ service }) => service!.name));
+  const names = new Set(target.services.map(({ service }) => service.name));
   return rollout.servingServices.every((each) => each !== name && names.has(each));
 }
 
@@ -44,7 +44,7 @@ function replacesNothing({ target, rollout }: Situation, name: string): boolean 
  * passed it. See docs/explanations/applications.md.
  */
 export function isHealthOptional(situation: Situation, { name, template }: Service): boolean {
-  return template!.health?.onFailure !== "restart" && !isAwaited(situation, { name, condition: "healthy" }) &&
+  return template.health?.onFailure !== "restart" && !isAwaited(situation, { name, condition: "healthy" }) &&
     (replacesNothing(situation, name) || situation.rollout.neverHealthy.includes(name));
 }
 
@@ -55,7 +55,7 @@ export function isHealthOptional(situation: Situation, { name, template }: Servi
 export function isReady(situation: Situation, { id, release }: DesiredReplica): boolean {
   const { instances, memory, nowMs, rollout } = situation;
   const instance = instances.get(id);
-  const { name, template } = release.service!;
+  const { name, template } = release.service;
   if (hasCompleted(situation, id)) return true;
   if (instance === undefined || !instance.isLive || !isRunning(instance.workload) || isJob(situation, name)) {
     return false;
@@ -64,7 +64,7 @@ export function isReady(situation: Situation, { id, release }: DesiredReplica): 
   if (health === "healthy") return true;
   if (health !== "" && !mayFailChecks(situation, instance.workload)) return false;
   if (health === "starting") {
-    return memory.isUpFor(instance, (template!.health?.startPeriodMs ?? 0) + OPTIONAL_HEALTH_MS, nowMs);
+    return memory.isUpFor(instance, (template.health?.startPeriodMs ?? 0) + OPTIONAL_HEALTH_MS, nowMs);
   }
   if (rollout.servingIds.includes(id)) return true;
   return memory.isUpFor(instance, minUptimeMs(situation, { name, workload: instance.workload }), nowMs);
@@ -101,9 +101,9 @@ function mayFailChecks(situation: Situation, workload: WorkloadState): boolean {
 export function neverHealthy({ target, instances, rollout }: Situation): string[] {
   return target.services.filter(({ service, replicaIds }) => {
     const states = replicaIds.flatMap((id) => instances.get(id)?.workload ?? []);
-    return (rollout.neverHealthy.includes(service!.name) || states.some(servesUnchecked)) &&
+    return (rollout.neverHealthy.includes(service.name) || states.some(servesUnchecked)) &&
       !states.some((state) => state.status === "running" && isHealthy(state));
-  }).map(({ service }) => service!.name);
+  }).map(({ service }) => service.name);
 }
 
 /**
@@ -125,7 +125,7 @@ export function failedForGood(
   return desired.filter(({ id, release }) => {
     const status = instances.get(id)?.workload.status;
     if (status === undefined || status === "stopping") return rollout.failedIds.includes(id);
-    return status === "failed" && runsOnce(release.service!.template!);
+    return status === "failed" && runsOnce(release.service.template);
   }).map(({ id }) => id);
 }
 
@@ -134,7 +134,7 @@ export function failedForGood(
  * failed and belongs to an optional service.
  */
 export function isOver(situation: Situation, { id, release }: DesiredReplica): boolean {
-  const isOptional = situation.target.optionalServices.includes(release.service!.name);
+  const isOptional = situation.target.optionalServices.includes(release.service.name);
   return hasCompleted(situation, id) ||
     (isOptional && situation.instances.get(id)?.workload.status === "failed");
 }
@@ -155,7 +155,7 @@ export function waitOf(situation: Situation, { dependsOn }: Service): Wait | und
   const { target, instances, rollout } = situation;
   for (const { service: name, condition } of dependsOn) {
     if (target.optionalServices.includes(name)) continue;
-    const release = target.services.find(({ service }) => service!.name === name);
+    const release = target.services.find(({ service }) => service.name === name);
     for (const [at, id] of (release?.replicaIds ?? []).entries()) {
       const replica = { id, slot: at + 1, release: release! };
       const hasLimit = rollout.servingIds.includes(id);
@@ -189,7 +189,7 @@ export function failureOf(situation: Situation, replica: DesiredReplica): string
   if (instance === undefined || isReady(situation, replica)) return undefined;
   const { status, restarts, health, healthReason } = instance.workload;
   if (status === "failed") return endOf(instance.workload);
-  const loneRestarts = isOtherServiceStarting(situation, service!.name)
+  const loneRestarts = isOtherServiceStarting(situation, service.name)
     ? 0
     : restarts - memory.first(`alone ${id}`, restarts);
   const hasEndedAgain = status === "backing-off" && loneRestarts >= MAX_LONE_RESTARTS;
@@ -200,7 +200,7 @@ export function failureOf(situation: Situation, replica: DesiredReplica): string
     health === "unhealthy" && !mayFailChecks(situation, instance.workload) &&
     !mayCreateData(situation, replica)
   ) return `it is unhealthy: ${healthReason}`;
-  if (isJob(situation, service!.name)) return undefined;
+  if (isJob(situation, service.name)) return undefined;
   // Do not count the time limit for becoming ready until the replica's container has started, because pulling
   // a large image can take long.
   if (instance.isLive && instance.workload.startedAtMs === 0n) return undefined;
@@ -226,7 +226,7 @@ function isOtherServiceStarting(situation: Situation, service: string): boolean 
   const { target, instances, memory, nowMs, rollout } = situation;
   return desiredReplicas(target).some((replica) => {
     const { id, release } = replica;
-    if (release.service!.name === service) return false;
+    if (release.service.name === service) return false;
     const instance = instances.get(id);
     const workload = instance?.workload;
     if (isReady(situation, replica)) {
@@ -252,7 +252,7 @@ function mayCreateData(
   const instance = instances.get(id);
   if (instance?.workload.sourceRequest === undefined || !isRunning(instance.workload)) return false;
   return hasData(instance.workload.sourceRequest) &&
-    !rollout.servingServices.includes(release.service!.name) &&
+    !rollout.servingServices.includes(release.service.name) &&
     !memory.isUpFor(instance, INITIAL_DATA_MS, nowMs);
 }
 

@@ -49,13 +49,13 @@ export function releasesOf(services: readonly Service[], options: ReleaseOptions
   const joined = new Map(
     options.bases.toReversed().flatMap(desiredReplicas).map((
       { id, release },
-    ) => [id, joinedWorkload(release.service!.template!)]),
+    ) => [id, joinedWorkload(release.service.template)]),
   );
   for (const service of inOrder(services)) {
     const isRenewed = options.isRenewed?.(service.name) === true ||
       service.dependsOn.some(({ service: name, restart }) => restart && renewed.has(name));
     const base = isRenewed ? undefined : baseOf(service, options.bases);
-    const owner = releases.get(joinedService(service.template!) ?? "");
+    const owner = releases.get(joinedService(service.template) ?? "");
     const keepsOutdated = options.keepsOutdated?.(service.name) === true;
     const isUsable = (id: string | undefined, node?: ReplicaNode): id is string =>
       id !== undefined && options.isUsable(id) && !options.isRerun?.(id) &&
@@ -63,7 +63,7 @@ export function releasesOf(services: readonly Service[], options: ReleaseOptions
       (owner === undefined || joined.get(id) === replicaOn(owner, node));
     const nodes = !service.isGlobal ? [] : nodesFor(service, {
       live: options.liveNodes ?? [],
-      before: (base ?? earlier.find((each) => each.service!.name === service.name))?.nodes ?? [],
+      before: (base ?? earlier.find((each) => each.service.name === service.name))?.nodes ?? [],
       keeps: (node) => isUsable(replicaOn(base, node), node),
     }).filter((node) => owner === undefined || replicaOn(owner, node) !== undefined);
     const length = owner?.replicaIds.length === 0 ? 0 : replicaCount(service);
@@ -106,7 +106,7 @@ export function survivorsOf(
   // the volumes that the image declares.
   const requests = new Map(Array.from(instances, ({ workload }) => [workload.id, workload.sourceRequest]));
   return services.filter(({ service, replicaIds }) =>
-    [service!.template, ...replicaIds.map((id) => requests.get(id))].some((request) =>
+    [service.template, ...replicaIds.map((id) => requests.get(id))].some((request) =>
       request !== undefined && hasData(request)
     )
   );
@@ -120,10 +120,10 @@ export function startsReplicas(
   { service, replicaIds }: ServiceRelease,
   earlier: readonly ServiceRelease[],
 ): boolean {
-  const same = earlier.filter((each) => each.service!.name === service!.name);
+  const same = earlier.filter((each) => each.service.name === service.name);
   if (replicaIds.some((id) => !same.some((each) => each.replicaIds.includes(id)))) return true;
-  return !service!.isDisabled &&
-    !same.some((each) => !each.service!.isDisabled && isSameTemplate(each.service!, service!));
+  return !service.isDisabled &&
+    !same.some((each) => !each.service.isDisabled && isSameTemplate(each.service, service));
 }
 
 /**
@@ -131,9 +131,7 @@ export function startsReplicas(
  * disabled service counts too, because a later `scale` would start it.
  */
 export function changesTemplate({ service }: ServiceRelease, earlier: readonly ServiceRelease[]): boolean {
-  return !earlier.some((each) =>
-    each.service!.name === service!.name && isSameTemplate(each.service!, service!)
-  );
+  return !earlier.some((each) => each.service.name === service.name && isSameTemplate(each.service, service));
 }
 
 /**
@@ -200,29 +198,29 @@ export function allDependencies(services: readonly Service[], name: string): Dep
  * can change while the replicas run.
  */
 export function isSameTemplate(before: Service, after: Service): boolean {
-  const known = before.template!;
-  const imageDigest = after.template!.imageDigest || known.imageDigest;
-  const next = { ...after.template!, imageDigest, backup: known.backup, publicPorts: known.publicPorts };
+  const known = before.template;
+  const imageDigest = after.template.imageDigest || known.imageDigest;
+  const next = { ...after.template, imageDigest, backup: known.backup, publicPorts: known.publicPorts };
   return before.sticky === after.sticky && before.isGlobal === after.isGlobal &&
     equals(VmSpawnRequestSchema, known, next);
 }
 
 function baseOf(service: Service, bases: ReleaseOptions["bases"]): ServiceRelease | undefined {
   for (const { services } of bases) {
-    const found = services.find((release) => release.service?.name === service.name);
-    if (found?.service !== undefined && isSameTemplate(found.service, service)) return found;
+    const found = services.find((release) => release.service.name === service.name);
+    if (found !== undefined && isSameTemplate(found.service, service)) return found;
   }
 }
 
 /** Reports whether the settings of an existing service have changed, so that all its replicas must be replaced. */
 function isNewFor(service: Service, { bases }: ReleaseOptions): boolean {
-  return bases.some(({ services }) => services.some((release) => release.service?.name === service.name)) &&
+  return bases.some(({ services }) => services.some((release) => release.service.name === service.name)) &&
     baseOf(service, bases) === undefined;
 }
 
 /** Pins a service to the image digest with which its existing replicas run, so that additional replicas run the same image. */
 function withDigest(service: Service, base: ServiceRelease | undefined): Service {
-  const imageDigest = base?.service?.template?.imageDigest ?? "";
-  if (imageDigest === "" || service.template === undefined) return service;
+  const imageDigest = base?.service.template.imageDigest ?? "";
+  if (imageDigest === "") return service;
   return { ...service, template: { ...service.template, imageDigest } };
 }

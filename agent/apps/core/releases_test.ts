@@ -17,7 +17,7 @@ Deno.test("a service keeps its replicas and image version until its image change
     ] as const
   ) {
     const [release] = releasesOf([next], { ...options, bases: [{ services }] });
-    assert.deepEqual([release.replicaIds, release.service!.template!.imageDigest], [[id], digest]);
+    assert.deepEqual([release.replicaIds, release.service.template.imageDigest], [[id], digest]);
   }
 });
 

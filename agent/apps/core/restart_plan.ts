@@ -41,7 +41,7 @@ export interface RestartRequest extends Observed {
  */
 export function restartSteps(releases: readonly ServiceRelease[], request: RestartRequest): RestartStep[] {
   const { instances, completedIds } = request;
-  const services = releases.map(({ service }) => service!);
+  const services = releases.map(({ service }) => service);
   const names = withDependents(services, request.services);
   const chosen = desiredReplicas({ services: releases }).filter((each) => names.has(serviceOf(each)));
   const ended = chosen.filter(({ id }) =>
@@ -161,11 +161,11 @@ function withDependents(services: readonly Service[], named: readonly string[]):
 }
 
 function waitsFor({ release }: DesiredReplica, other: DesiredReplica): boolean {
-  return release.service!.dependsOn.some(({ service, condition }) =>
+  return release.service.dependsOn.some(({ service, condition }) =>
     service === serviceOf(other) && condition === "healthy"
   );
 }
 
 function serviceOf({ release }: DesiredReplica): string {
-  return release.service!.name;
+  return release.service.name;
 }

@@ -61,7 +61,7 @@ export class RollingUpdate {
     this.#added = new Set(rollout.addedIds.filter(exists));
     this.#drained = new Set(rollout.drainedIds.filter(exists));
     if (rollout.phase === "done") return;
-    for (const replicas of Map.groupBy(desired, ({ release }) => release.service!.name).values()) {
+    for (const replicas of Map.groupBy(desired, ({ release }) => release.service.name).values()) {
       this.#plan(replicas);
     }
   }
@@ -128,7 +128,7 @@ export class RollingUpdate {
   /** Decides which replicas of a service are replaced now, and which must wait. */
   #plan(replicas: readonly DesiredReplica[]): void {
     const { rollout: { servingIds } } = this.#situation;
-    const pace = this.#paceOf(replicas[0].release.service!, replicas);
+    const pace = this.#paceOf(replicas[0].release.service, replicas);
     if (pace === undefined) return;
     const lanes = this.#lanesOf(replicas, pace);
     const skipped = this.#skipped(lanes);
@@ -181,7 +181,7 @@ export class RollingUpdate {
     );
     if (!isUpdate && !isReturn) return undefined;
     const lanes = laneCount(name, [serving, target]);
-    const service = target.services.find((each) => each.service!.name === name)?.service;
+    const service = target.services.find((each) => each.service.name === name)?.service;
     const forcedOrder = Object.hasOwn(target.forcedOrders, name) ? target.forcedOrders[name] : undefined;
     const pace = service && paceOf(service, { lanes, forcedOrder });
     if (!isReturn) return pace && { ...pace, lanes };
@@ -202,7 +202,7 @@ export class RollingUpdate {
       const replica = workload.sourceRequest?.replica;
       // Ignore replicas of a revision newer than the one that this node is rolling out. Another node may
       // already have deployed that newer revision, and this node has not received the change yet.
-      return isLive && !hasEnded(workload) && replica?.service === replicas[0].release.service!.name &&
+      return isLive && !hasEnded(workload) && replica?.service === replicas[0].release.service.name &&
         (replica.revision === revision || numberOf(replica.revision) < numberOf(revision) ||
           rollout.servingIds.includes(workload.id) || this.#added.has(workload.id));
     });

@@ -240,12 +240,12 @@ Deno.test("a new database outlives a failure also if only its image declares the
 
 Deno.test("a new database runs on even if an old replica cannot return beside it", () => {
   const bench = deployed({ db: { image: "db:v1", volume: "shop_db" } });
-  const { template } = bench.revisions.get(bench.app!.revision)!.services[0].service!;
+  const { template } = bench.revisions.get(bench.app!.revision)!.services[0].service;
   bench.deploy({
     db: { image: "db:exit", volume: "shop_db" },
     cache: { image: "cache:v1", volume: "shop_cache" },
   });
-  template!.imageRef = "db:missing"; // each start fails
+  template.imageRef = "db:missing"; // each start fails
   bench.advance(SETTLED_MS);
   assert.deepEqual([bench.phase, bench.running], ["failed", ["cache.1 v1"]]);
 });

@@ -27,14 +27,14 @@ export function serviceGroups(
   { current, all }: { current: readonly Revision[]; all: readonly Revision[] },
 ): ServiceGroup[] {
   const versions = Map.groupBy(
-    current.flatMap(({ services }) => inOrder(services.map(({ service }) => service!))).filter((
+    current.flatMap(({ services }) => inOrder(services.map(({ service }) => service))).filter((
       { isGlobal },
     ) => !isGlobal),
     ({ name }) => name,
   );
-  const owners = new Set([...versions.values()].flat().map(({ template }) => joinedService(template!)));
+  const owners = new Set([...versions.values()].flat().map(({ template }) => joinedService(template)));
   const tiesOf = (service: Service) => {
-    const owner = joinedService(service.template!) ?? service.name;
+    const owner = joinedService(service.template) ?? service.name;
     return [...volumesOf(service), ...owners.has(owner) ? [`${NETWORK}${owner}`] : []];
   };
   return groupsOf(versions.keys(), (name) => versions.get(name)!.flatMap(tiesOf)).map(
@@ -42,7 +42,7 @@ export function serviceGroups(
       const volumes = ties.filter((name) => !name.startsWith(NETWORK));
       const releases = all.flatMap(({ services }) => services);
       const slotIds = members.flatMap((service) => {
-        const own = releases.filter((release) => release.service!.name === service);
+        const own = releases.filter((release) => release.service.name === service);
         const length = Math.max(0, ...own.map(({ replicaIds }) => replicaIds.length));
         return Array.from({ length }, (_, at) => slotId({ application, service, slot: at + 1 }));
       });
@@ -113,11 +113,11 @@ export function joinProblem(
 
 /** Returns whether a bind-mounted host directory pins a service, and thus its whole group, to its node. */
 function isTied({ template }: Service): boolean {
-  return pinnedDirectories(template!).length > 0;
+  return pinnedDirectories(template).length > 0;
 }
 
 function volumesOf({ template }: Service): string[] {
-  return requestedVolumes(template!);
+  return requestedVolumes(template);
 }
 
 /**
@@ -125,12 +125,12 @@ function volumesOf({ template }: Service): string[] {
  * all get the strictest policy that any of them declares, or `fallback` if none declares one.
  */
 export function withBackups(services: readonly Service[], fallback: BackupPolicy | undefined): Service[] {
-  const groups = groupsOf(services, ({ template }) => requestedVolumes(template!));
+  const groups = groupsOf(services, ({ template }) => requestedVolumes(template));
   return services.map((service) => {
     const group = groups.find(({ members }) => members.includes(service))?.members ?? [service];
     const declared = group.flatMap(({ declaredBackup }) => declaredBackup ?? []);
     const backup = declared.length > 1 ? strictest(declared) : declared.at(0) ?? fallback;
-    return { ...service, template: { ...service.template!, backup } };
+    return { ...service, template: { ...service.template, backup } };
   });
 }
 
@@ -156,8 +156,8 @@ export function isSameBackups(
   return isSamePolicy(revision.backup, backup) &&
     revision.services.every(({ service }) =>
       isSamePolicy(
-        service!.declaredBackup,
-        services.find(({ name }) => name === service!.name)?.declaredBackup,
+        service.declaredBackup,
+        services.find(({ name }) => name === service.name)?.declaredBackup,
       )
     );
 }

@@ -18,9 +18,9 @@ Deno.test("services of a group share the shortest backup interval, and a directo
     service("db", "db"),
   ];
   const intervals = () =>
-    withBackups(services, undefined).map(({ template }) => template!.backup?.everySeconds);
+    withBackups(services, undefined).map(({ template }) => template.backup?.everySeconds);
   assert.deepEqual([intervals(), tiedGroups(services)], [[60, 60, 60, undefined], []]);
-  const { mounts } = services[1].template!;
+  const { mounts } = services[1].template;
   mounts.push({ ...mounts[0], type: "bind", source: "/srv/logs" });
   assert.match(tiedGroups(services).join(), /^the bind mount of nginx also keeps php and cron from moving/);
 });

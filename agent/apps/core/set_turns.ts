@@ -63,7 +63,7 @@ export class SetTurns {
         wanted: member.filter(({ id }) => desired.has(id) && !hasCompleted(situation, id)).map(({ id }) =>
           replicas.get(id)!
         ),
-        obsolete: member.flatMap(({ slot, release }) => bySlot.get(`${release.service!.name} ${slot}`) ?? []),
+        obsolete: member.flatMap(({ slot, release }) => bySlot.get(`${release.service.name} ${slot}`) ?? []),
       })).filter(({ wanted }) => wanted.length > 0)
     );
     this.#awaited = new Set(this.#sets.flat().filter((member) => this.#isAwaited(member)));
@@ -127,7 +127,7 @@ export class SetTurns {
     const { application, instances, rollout, memory, nowMs, absentPrimary, declaredBy } = situation;
     const instance = instances.get(id);
     if (rollout.phase === "rolling" && !rollout.servingIds.includes(id)) {
-      if (instance === undefined && waitOf(situation, service!) !== undefined) return MEMBER_WAIT_MS;
+      if (instance === undefined && waitOf(situation, service) !== undefined) return MEMBER_WAIT_MS;
       // Return how long the other members of the stateful set wait for this new replica. If it does not exist
       // yet and the old replica still works, the wait is limited. Otherwise it is unlimited, because the new
       // replica either becomes ready or makes the rollout fail.
@@ -139,14 +139,14 @@ export class SetTurns {
       // unreachable. Going on to stop further replicas of the stateful services would not bring that node
       // back.
       if (
-        instance?.isLive === false || absentPrimary([...requestedVolumes(service!.template!), ...declared])
+        instance?.isLive === false || absentPrimary([...requestedVolumes(service.template), ...declared])
       ) {
         memory.wakeAt(nowMs + SWEEP_MS);
         return Infinity;
       }
     }
     const isChanging = instance === undefined ? obsolete.some(isBeingStopped) : isStarting(instance);
-    return isChanging ? READY_MS + (service!.template!.health?.startPeriodMs ?? 0) : MEMBER_WAIT_MS;
+    return isChanging ? READY_MS + (service.template.health?.startPeriodMs ?? 0) : MEMBER_WAIT_MS;
   }
 
   #isUp(instance: ListedInstance): boolean {

@@ -166,11 +166,11 @@ function resolved(
   release: ServiceRelease,
   { releases, node }: { releases: readonly ServiceRelease[]; node?: ReplicaNode },
 ): ServiceRelease {
-  const service = node === undefined ? release.service! : onNode(release.service!, node);
-  const name = joinedService(service.template!);
-  const owner = name && replicaOn(releases.find((each) => each.service!.name === name), node);
-  const template = owner ? { ...service.template!, networkMode: `container:${owner}` } : service.template;
-  return template === release.service!.template ? release : { ...release, service: { ...service, template } };
+  const service = node === undefined ? release.service : onNode(release.service, node);
+  const name = joinedService(service.template);
+  const owner = name && replicaOn(releases.find((each) => each.service.name === name), node);
+  const template = owner ? { ...service.template, networkMode: `container:${owner}` } : service.template;
+  return template === release.service.template ? release : { ...release, service: { ...service, template } };
 }
 
 /**
@@ -199,5 +199,5 @@ export function applicationIdOf({ contentKey }: { contentKey: Uint8Array }): str
  * finds its volumes again whenever it is restarted there.
  */
 export function slotIdOf(application: string, { release, slot, node }: DesiredReplica): string {
-  return slotId({ application, service: release.service!.name, slot: node?.id ?? slot });
+  return slotId({ application, service: release.service.name, slot: node?.id ?? slot });
 }

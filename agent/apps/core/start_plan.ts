@@ -81,7 +81,7 @@ export class StartPlan {
     this.rolling = new RollingUpdate(situation, desired);
     const { target, serving, memory } = situation;
     for (const { id, release: { service } } of [...desiredReplicas(serving), ...desiredReplicas(target)]) {
-      this.#templates.set(id, service!.template!);
+      this.#templates.set(id, service.template);
     }
     this.#starting = desired.filter(({ id }) => memory.isBusy(`start ${id}`));
   }
@@ -92,7 +92,7 @@ export class StartPlan {
    */
   finish(): AppStep[] {
     for (const { replica: { release: { service } }, others } of this.#blocked.splice(0)) {
-      if (service!.stopFirst && this.#pulling.has(service!.name)) continue;
+      if (service.stopFirst && this.#pulling.has(service.name)) continue;
       if (this.turns.take(others) && this.rolling.drain(others)) this.#clear(others);
     }
     this.#clear(this.rolling.replaced.filter((instance) => this.rolling.drain([instance])));
@@ -119,7 +119,7 @@ export class StartPlan {
    */
   resume(replica: DesiredReplica): void {
     const { application, nowMs, memory, instances, absentPrimary, declaredBy } = this.#situation;
-    const template = replica.release.service!.template!;
+    const template = replica.release.service.template;
     const ownSlot = slotIdOf(application, replica);
     const declared = declaredBy(ownSlot);
     const primary = absentPrimary([...requestedVolumes(template), ...declared]);
@@ -160,7 +160,7 @@ export class StartPlan {
    * cannot start workloads, the volumes fail over to a mirror.
    */
   rollOut(replica: DesiredReplica): void {
-    const primary = ailingPrimary(replica.release.service!.template!, {
+    const primary = ailingPrimary(replica.release.service.template, {
       view: this.#situation,
       instances: this.#situation.instances.values(),
       templates: this.#templates.values(),
@@ -198,7 +198,7 @@ export class StartPlan {
     }
     if (others.length > 0) {
       if (this.#hasImage(replica, others)) this.#blocked.push({ replica, others });
-      else this.#pulling.add(release.service!.name);
+      else this.#pulling.add(release.service.name);
       return;
     }
     if (this.#starting.some((other) => this.#mustWaitFor(replica, other))) return;
@@ -222,7 +222,7 @@ export class StartPlan {
    */
   #absentWriter(replica: DesiredReplica): ReturnType<Situation["absentNodes"]>[number] | undefined {
     const { application, absentNodes } = this.#situation;
-    const template = replica.release.service!.template!;
+    const template = replica.release.service.template;
     if (replica.node !== undefined || exclusiveShares(template).length === 0) return undefined;
     const isEarlier = (workload: WorkloadState) => {
       const { id, sourceRequest: request } = workload;
@@ -241,7 +241,7 @@ export class StartPlan {
   #cordonProblem(replica: DesiredReplica, others: readonly ListedInstance[]): string | undefined {
     const closed = others.find(({ nodeId, workload }) =>
       this.#situation.isCordoned(nodeId) &&
-      [replica.release.service!.template!, workload.sourceRequest!].some(hasData)
+      [replica.release.service.template, workload.sourceRequest!].some(hasData)
     );
     if (closed === undefined) return undefined;
     const request = this.#request(replica);
@@ -262,7 +262,7 @@ export class StartPlan {
    * Returns undefined if the replica has no data, or if finding the node is left to the placement.
    */
   #nodeWithData(replica: DesiredReplica): string | undefined {
-    const template = replica.release.service!.template!;
+    const template = replica.release.service.template;
     const { rollout: { halted }, instances, isLive, primariesOf } = this.#situation;
     const before = halted.some(({ id }) => id === replica.id) ? replica.id : this.#predecessor(replica);
     if (before === undefined) return undefined;
@@ -360,8 +360,8 @@ export class StartPlan {
    *   replicas.
    */
   #mustWaitFor(replica: DesiredReplica, other: DesiredReplica): boolean {
-    const [own, theirs] = [replica, other].map(({ release }) => release.service!.template!);
-    const needsVersion = replica.release.service!.name === other.release.service!.name &&
+    const [own, theirs] = [replica, other].map(({ release }) => release.service.template);
+    const needsVersion = replica.release.service.name === other.release.service.name &&
       this.#digest(replica) === "" &&
       !own.imageRef.includes("@");
     const needsNode = [own, theirs].every((each) => pinnedDirectories(each).length > 0) &&
@@ -381,14 +381,14 @@ export class StartPlan {
    */
   #predecessor({ slot, release: { service } }: DesiredReplica): string | undefined {
     return desiredReplicas(this.#situation.serving).find((each) =>
-      each.slot === slot && each.release.service!.name === service!.name
+      each.slot === slot && each.release.service.name === service.name
     )?.id;
   }
 
   /** Returns the image digest of a replica's service; empty until its first replica has started. */
   #digest({ release: { service, replicaIds } }: DesiredReplica): string {
     const { instances } = this.#situation;
-    const { imageDigest, imageRef } = service!.template!;
+    const { imageDigest, imageRef } = service.template;
     if (imageDigest !== "") return imageDigest;
     for (const id of replicaIds) {
       const request = instances.get(id)?.workload.sourceRequest;
@@ -406,7 +406,7 @@ export class StartPlan {
       revision: hasFailed ? rollout.serving : revision,
       services: (hasFailed ? serving! : target).services,
       imageDigest: this.#digest(replica),
-      healthIsOptional: isHealthOptional(this.#situation, replica.release.service!),
+      healthIsOptional: isHealthOptional(this.#situation, replica.release.service),
     });
   }
 
@@ -452,7 +452,7 @@ export function ailingPrimary(
  * the predecessor's template.
  */
 export function followsDirectories({ slot, release }: DesiredReplica, earlier: VmSpawnRequest): boolean {
-  const template = release.service!.template!;
+  const template = release.service.template;
   const stays = [template, earlier].every((each) => pinnedDirectories(each).length > 0) &&
     namedNode(template) === undefined;
   // Only the first replica must start on the node of the replica that it replaces. The other replicas are
@@ -475,19 +475,19 @@ export function replicaRequest(
   },
 ): VmSpawnRequest {
   const { slot, release } = replica;
-  const service = release.service!;
-  const declared = services.find((each) => each.service!.name === service.name)?.service ?? service;
-  const sharers = services.map((release) => release.service!)
-    .filter(({ name, template }) => name !== service.name && shareData(declared.template!, template!));
+  const service = release.service;
+  const declared = services.find((each) => each.service.name === service.name)?.service ?? service;
+  const sharers = services.map((release) => release.service)
+    .filter(({ name, template }) => name !== service.name && shareData(declared.template, template));
   const hostname: string | undefined = release.hostnames[replica.id];
   // The first slot may always start, so that exactly one of the replicas that start together gets a database.
   // A global service has no such slot, because a node that joins may take any free one.
   const isAdditional = service.isGlobal ? release.nodes.length > 1 : slot > 1;
   const shared = isAdditional ? commonWrites(service.isGlobal ? declared : service) : [];
   return create(VmSpawnRequestSchema, {
-    ...service.template!,
-    hostname: hostname ?? service.template!.hostname,
-    imageDigest: imageDigest ?? service.template!.imageDigest,
+    ...service.template,
+    hostname: hostname ?? service.template.hostname,
+    imageDigest: imageDigest ?? service.template.imageDigest,
     replica: create(ReplicaSchema, {
       application,
       applicationId,
@@ -532,25 +532,25 @@ export function blockingReplicas(
 ): ListedInstance[] {
   const ownSlot = slotIdOf(application, replica);
   const { node, release: { service } } = replica;
-  const { networkMode } = service!.template!;
+  const { networkMode } = service.template;
   const sharesPorts = networkMode === "host" || joinedWorkload({ networkMode }) !== undefined;
   return others.filter(({ isLive, nodeId, workload }) => {
     if (!isLive || (node !== undefined && node.id !== nodeId)) return false;
     const { sourceRequest } = workload;
     const theirs = templates.get(workload.id) ?? sourceRequest;
-    const stopsFirst = (service!.stopFirst && !isRolled) ||
-      (singleWorkers.includes(service!.name) && !hasEnded(workload));
+    const stopsFirst = (service.stopFirst && !isRolled) ||
+      (singleWorkers.includes(service.name) && !hasEnded(workload));
     const isReplaced = (stopsFirst || (sharesPorts && theirs?.networkMode === networkMode)) &&
-      sourceRequest?.replica?.service === service!.name;
+      sourceRequest?.replica?.service === service.name;
     // The old replica that this one replaces may share data with it even if their mounts differ. Both use the
     // anonymous volumes that their image declares, and a changed host path can still resolve to the same
     // directory.
     const isPredecessor = sourceRequest?.replica?.slotId === ownSlot &&
       ([sourceRequest, theirs!].map(asBindMounts).some(hasData) || exclusiveShares(theirs!).length > 0);
-    const hasSameMounts = sharesMounts([service!.name, sourceRequest?.replica?.service], sharedData);
+    const hasSameMounts = sharesMounts([service.name, sourceRequest?.replica?.service], sharedData);
     return isReplaced || isPredecessor || hasSameMounts ||
       (theirs !== undefined &&
-        (shareFiles(service!.template!, theirs) || writeSameShare(service!.template!, theirs)));
+        (shareFiles(service.template, theirs) || writeSameShare(service.template, theirs)));
   });
 }
 

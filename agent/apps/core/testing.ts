@@ -234,7 +234,7 @@ export class AppBench implements AppsView {
     for (const { services } of this.revisions.values()) {
       for (const { service, replicaIds } of services) {
         const at = replicaIds.indexOf(id);
-        if (at >= 0) return `${service!.name}.${at + 1} ${service!.template!.imageRef.split(":")[1]}`;
+        if (at >= 0) return `${service.name}.${at + 1} ${service.template.imageRef.split(":")[1]}`;
       }
     }
     return id;

@@ -26,8 +26,8 @@ export interface Pace {
  */
 export function laneCount(name: string, revisions: readonly (AppRevision | undefined)[]): number {
   return Math.min(...revisions.map((revision) => {
-    const release = revision?.services.find(({ service }) => service!.name === name);
-    return release !== undefined && canRoll(release.service!) ? release.replicaIds.length : 0;
+    const release = revision?.services.find(({ service }) => service.name === name);
+    return release !== undefined && canRoll(release.service) ? release.replicaIds.length : 0;
   }));
 }
 
@@ -65,11 +65,11 @@ export function paceNotes(
     (order === "stop-first" ? "; each stops before its successor starts" : "")
   );
   const unrolled = services.filter(({ service, replicaIds }) =>
-    !canRoll(service!) && paceOf(service!, { lanes: replicaIds.length }) !== undefined &&
-    changes.some((each) => each.service === service!.name && ["update", "recreate"].includes(each.action))
+    !canRoll(service) && paceOf(service, { lanes: replicaIds.length }) !== undefined &&
+    changes.some((each) => each.service === service.name && ["update", "recreate"].includes(each.action))
   ).map(({ service }) =>
-    `parallelism and delay have no effect on ${service!.name}: ` +
-    (service!.isGlobal
+    `parallelism and delay have no effect on ${service.name}: ` +
+    (service.isGlobal
       ? "a global service is updated one node at a time"
       : "its replicas share data or a network, so they are replaced together")
   );
@@ -81,7 +81,7 @@ export function paceNotes(
  * together on any node. Global services are instead updated one node at a time.
  */
 function canRoll(service: Service): boolean {
-  const template = service.template!;
+  const template = service.template;
   return !service.isGlobal && requestedVolumes(template).length + writtenDirectories(template).length === 0 &&
     exclusiveShares(template).length === 0 &&
     template.networkMode !== "host" && (joinedService(template) ?? joinedWorkload(template)) === undefined;

@@ -88,8 +88,8 @@ export class AppHomeNodes {
   sharedWith(application: string): SharedFolder[] {
     const { store, volumeRecords: { homes } } = this.#options;
     const binds = store.releases(application).flatMap(({ service }) =>
-      service!.template!.mounts.filter(({ type, pinned }) => type === "bind" && pinned)
-        .map((mount) => ({ service: service!.name, mount, node: namedNode(service!.template!) }))
+      service.template.mounts.filter(({ type, pinned }) => type === "bind" && pinned)
+        .map((mount) => ({ service: service.name, mount, node: namedNode(service.template) }))
     );
     return homes.all().filter((home) => home.application !== application && !home.isLost).flatMap(
       ({ application, node, folders }) =>

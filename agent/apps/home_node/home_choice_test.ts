@@ -71,7 +71,7 @@ Deno.test("a service that depends on its machine is tied to it, with its group",
     service("placed", { ...GATEWAY, constraints: ["mail=yes"] }),
     service("forged", { homeTie: { node: "n2", reason: "none" } }),
   ], MIGRATED);
-  assert.deepEqual(services.map(({ template }) => template!.homeTie?.reason), [
+  assert.deepEqual(services.map(({ template }) => template.homeTie?.reason), [
     "it uses host-gateway",
     "it runs together with web, which uses host-gateway",
     "it uses the host network",

@@ -80,7 +80,7 @@ export class LeftVolumes {
       ({ name }) => name,
     );
     const volumesOf = ({ id, service }: Slot) => [
-      ...requestedVolumes(service.template!),
+      ...requestedVolumes(service.template),
       ...registers.keys().filter((name) => slotOfVolume(name) === id),
     ];
     return groupsOf(this.#slots(application, releases), volumesOf).flatMap(({ members, volumes }) => {
@@ -156,10 +156,10 @@ export class LeftVolumes {
   #slots(application: string, releases: readonly ServiceRelease[]): Slot[] {
     const present = new Set(this.options.core.replicas(application).map(({ workload }) => workload.id));
     return releases.flatMap(({ service, replicaIds }) => {
-      const ids = replicaIds.length === 0 || service!.isGlobal ? [undefined] : replicaIds;
+      const ids = replicaIds.length === 0 || service.isGlobal ? [undefined] : replicaIds;
       return ids.map((id, at) => ({
-        id: slotId({ application, service: service!.name, slot: at + 1 }),
-        service: service!,
+        id: slotId({ application, service: service.name, slot: at + 1 }),
+        service: service,
         isStarting: id !== undefined && !present.has(id),
       }));
     });
@@ -227,7 +227,7 @@ export class LeftVolumes {
       return undefined;
     }
     const nodes = this.options.core.nodes();
-    const requests = slots.map(({ service }) => service.template!);
+    const requests = slots.map(({ service }) => service.template);
     const heldBy = (nodeId: string) => held.filter(({ holder }) => holder === nodeId).length;
     if (nodes.some((node) => heldBy(node.id) === held.length && mayRun(node, requests))) return undefined;
     return possiblePrimaries(nodes, { volumes: held, requests })
@@ -276,15 +276,15 @@ export class LeftVolumes {
   }
 
   #followedHomeNode({ template }: Service, application: string) {
-    const named = namedNode(template!);
+    const named = namedNode(template);
     if (named === undefined) return undefined;
     const assigned = this.options.volumeRecords.homes.assigned(application);
-    if (template!.homeTie !== undefined && assigned?.node === named) return { ...assigned, application };
+    if (template.homeTie !== undefined && assigned?.node === named) return { ...assigned, application };
     const own = this.options.store.directories.get(application).home;
-    if (own?.node === named && pinnedDirectories(template!).length > 0) return { ...own, application };
+    if (own?.node === named && pinnedDirectories(template).length > 0) return { ...own, application };
     return this.options.volumeRecords.homes.all().find(({ node, isLost, folders }) =>
       !isLost && node === named &&
-      commonDirectory(pinnedDirectories(template!), folders.map(({ path }) => path))
+      commonDirectory(pinnedDirectories(template), folders.map(({ path }) => path))
     );
   }
 }

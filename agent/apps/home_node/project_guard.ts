@@ -141,7 +141,7 @@ export class ProjectGuard {
     { home }: Application,
     { folders, client, action, services }: Asking & { services: readonly Service[] },
   ): AppFolders {
-    const { mounts } = services[0].template!;
+    const { mounts } = services[0].template;
     if (!isRoot(client)) checkMounts(services, { ...this.#options, folders, action });
     checkMountRole({ mounts }, { ...this.#options, folders, client });
     const hasBindMounts = home !== undefined && mounts.some((mount) => isOfNode(mount, folders));
@@ -188,12 +188,12 @@ function nodeMounts(
   return services.flatMap(({ name: service, template }) => {
     const before = folders.rootMounts.filter((each) => each.service === service);
     if (!isChosen(service) && before.some(({ leftAt }) => leftAt !== "")) return before;
-    return template!.mounts.filter((mount) => isOfNode(mount, folders))
+    return template.mounts.filter((mount) => isOfNode(mount, folders))
       .map((mount) =>
         create(ServiceMountSchema, {
           service,
           mount,
-          hiddenPaths: hiddenPaths(mount, { request: template!, folders }),
+          hiddenPaths: hiddenPaths(mount, { request: template, folders }),
         })
       );
   });

@@ -30,7 +30,7 @@ export function stayingServices(services: readonly Service[], { isMovedIn }: Hom
   const inSets = statefulSets(releases, () => false).flat(2).map(({ release }) => release.service);
   const stays = (service: Service) => {
     const { replicas = 1, declaredReplicas = replicas } = service;
-    const template = service.template!;
+    const template = service.template;
     const hasVolumes = requestedVolumes(template).length > 0;
     const usesMachine = useOfMachine(template) !== undefined;
     if (template.mounts.some(({ home }) => home !== "")) return true;
@@ -50,11 +50,11 @@ export function withHomeTies(services: readonly Service[], home: Home | undefine
   const groups = home === undefined ? [] : inseparable(stayingServices(services, home));
   return services.map((service) => {
     const group = groups.find((each) => each.includes(service));
-    const user = group && [service, ...group].find(({ template }) => useOfMachine(template!) !== undefined);
+    const user = group && [service, ...group].find(({ template }) => useOfMachine(template) !== undefined);
     const subject = user === service ? "it" : `it runs together with ${user?.name}, which`;
     const homeTie = user &&
-      create(HomeTieSchema, { node: home!.node, reason: `${subject} uses ${useOfMachine(user.template!)}` });
-    return { ...service, template: { ...service.template!, homeTie } };
+      create(HomeTieSchema, { node: home!.node, reason: `${subject} uses ${useOfMachine(user.template)}` });
+    return { ...service, template: { ...service.template, homeTie } };
   });
 }
 
@@ -75,14 +75,14 @@ function useOfMachine(request: VmSpawnRequest): string | undefined {
 }
 
 function choosesNodes({ isGlobal, template }: Service): boolean {
-  return isGlobal || hasPlacement(template!) || template!.spread !== "" || template!.onePerNode;
+  return isGlobal || hasPlacement(template) || template.spread !== "" || template.onePerNode;
 }
 
 /** Groups the services that share volumes or a network. */
 function inseparable(services: readonly Service[]): Service[][] {
   const sharedBy = ({ name, template }: Service) => [
-    `network/${joinedService(template!) ?? name}`,
-    ...requestedVolumes(template!),
+    `network/${joinedService(template) ?? name}`,
+    ...requestedVolumes(template),
   ];
   return groupsOf(services, sharedBy).map(({ members }) => members);
 }

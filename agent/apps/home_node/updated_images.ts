@@ -31,7 +31,7 @@ export function updatedImages(
   const added = before.filter(({ name }) =>
     name === updated && !known.some(({ service }) => service === name)
   )
-    .map(({ name, template }) => create(UpdatedImageSchema, { service: name, deployed: template!.imageRef }));
+    .map(({ name, template }) => create(UpdatedImageSchema, { service: name, deployed: template.imageRef }));
   return withPresentImages([...known, ...added].filter(({ service }) => !isDeployed?.(service)), services);
 }
 
@@ -45,6 +45,6 @@ export function withPresentImages(
 ): UpdatedImage[] {
   return known.map((each) => ({
     ...each,
-    present: services.find(({ name }) => name === each.service)?.template?.imageRef ?? each.present,
+    present: services.find(({ name }) => name === each.service)?.template.imageRef ?? each.present,
   }));
 }

@@ -39,7 +39,7 @@ export function claimsOf(application: string, { store, volumeRecords, next }: Cl
   );
   const revisions = [...next ? [next] : [], ...store.revisions.list(application).map(({ value }) => value)];
   const services = revisions.flatMap((revision) => revision.services.flatMap(variantsOf));
-  const mounted = new Set(services.flatMap(({ template }) => requestedVolumes(template!)));
+  const mounted = new Set(services.flatMap(({ template }) => requestedVolumes(template)));
   const external = new Set([...stored.externalVolumes, ...services.flatMap((each) => each.externalVolumes)]);
   const registers = volumeRecords.registers().filter(({ name }) => !isNamedAfter(application, name));
   // Version 0.4.0 did not store which volumes an application uses. For such applications, fall back on the
@@ -53,7 +53,7 @@ export function claimsOf(application: string, { store, volumeRecords, next }: Cl
   const volumes = [...stored.volumes, ...mounted, ...[...recorded, ...declared].map(({ name }) => name)];
   const secrets = services.length > 0 ? secretsOf(services) : stored.secrets;
   const shares = services.flatMap(({ template }) =>
-    template!.mounts.flatMap((each) => each.externalShare ?? [])
+    template.mounts.flatMap((each) => each.externalShare ?? [])
   );
   return create(AppClaimsSchema, {
     externalShares: [
@@ -117,7 +117,7 @@ export function convertedPathsOf({ claims, volumes }: AppFolders): HostPath[] {
 }
 
 function secretsOf(services: readonly Service[]): string[] {
-  return services.flatMap(({ template }) => requestedSecrets(template!));
+  return services.flatMap(({ template }) => requestedSecrets(template));
 }
 
 /**

@@ -108,7 +108,7 @@ class Records {
 
   #used(application: string) {
     const { services = [] } = this.revisions.get(application) ?? {};
-    const names = services.flatMap(({ service }) => requestedVolumes(service!.template!));
+    const names = services.flatMap(({ service }) => requestedVolumes(service.template));
     return this.volumes.filter(({ name, holder }) => holder !== "" && names.includes(name));
   }
 }

@@ -41,7 +41,7 @@ export function ownersOfWorkload(name: string, store: Omit<Store, "directories">
     ? []
     : [...store.names].filter((application) =>
       store.releases(application).some(({ service }) =>
-        jobName({ application, service: service!.name }, id) === name
+        jobName({ application, service: service.name }, id) === name
       )
     );
   return owners.length > 0 ? owners : [name.split("/")[0]];
@@ -50,7 +50,7 @@ export function ownersOfWorkload(name: string, store: Omit<Store, "directories">
 function resourcesOf(application: string, store: Store): string[] {
   const { volumes = [], secrets = [] } = store.directories.get(application).claims ?? {};
   const releases = store.names.has(application) ? store.releases(application) : [];
-  return [...volumes, ...secrets, ...releases.flatMap(({ service }) => requestedBy(service!.template!))];
+  return [...volumes, ...secrets, ...releases.flatMap(({ service }) => requestedBy(service.template))];
 }
 
 function requestedBy(template: VmSpawnRequest): string[] {

@@ -49,7 +49,7 @@ export class OtherUsers {
   constructor({ store, core, schedules }: UserSources & { schedules: readonly Schedule[] }) {
     const deployed = [...store.names].flatMap((name) =>
       store.releases(name).flatMap(variantsOf).map(({ template }) => ({
-        ...useOf(`application "${name}"`, template!),
+        ...useOf(`application "${name}"`, template),
         owner: name,
       }))
     );

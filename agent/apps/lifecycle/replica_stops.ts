@@ -73,7 +73,7 @@ export class ReplicaStops {
       );
     }
     const revision = store.rollout(name)?.value.serving || record.revision;
-    const all = store.revisions.get(name, revision)?.services.map(({ service }) => service!);
+    const all = store.revisions.get(name, revision)?.services.map(({ service }) => service);
     if (all === undefined) throw notReceived(action, revision);
     for (const service of services) findService(all, service, action);
     // Include the replicas of all revisions, because several can be running, for example after a failed
@@ -107,7 +107,7 @@ export class ReplicaStops {
     },
   ): AsyncGenerator<RolloutMessage> {
     const releases = this.#options.store.revisions.get(name, revision)?.services ?? [];
-    const active = releases.filter(({ replicaIds }) => replicaIds.length > 0).map(({ service }) => service!);
+    const active = releases.filter(({ replicaIds }) => replicaIds.length > 0).map(({ service }) => service);
     const wanted = skipsDependencies ? services : withDependencies(active, services);
     for (const stage of inStages(active.filter(({ name }) => wanted.includes(name)))) {
       const { instances } = this.#observe(name);
@@ -116,9 +116,9 @@ export class ReplicaStops {
           isLive && workload.status === "stopped"
         );
       const due = releases.filter((release) =>
-        stage.includes(release.service!) && stoppedOf(release).length > 0
+        stage.includes(release.service) && stoppedOf(release).length > 0
       );
-      for (const dependency of due.flatMap(({ service }) => service!.dependsOn)) {
+      for (const dependency of due.flatMap(({ service }) => service.dependsOn)) {
         if (!wanted.includes(dependency.service)) continue;
         if (!await this.#awaitDependency(name, { ...call, revision, dependency })) return;
       }
@@ -141,7 +141,7 @@ export class ReplicaStops {
   ): Promise<boolean> {
     const { store, watcher } = this.#options;
     const release = store.revisions.get(name, revision)?.services.find((each) =>
-      each.service!.name === service
+      each.service.name === service
     );
     const endMs = performance.now() + READY_MS;
     for (;;) {

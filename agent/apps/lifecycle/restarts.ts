@@ -127,7 +127,7 @@ export class Restarts {
     const { services, action } = run;
     const releases = this.#serving(run);
     const observed = this.#observe(run);
-    for (const name of services) findService(releases.map(({ service }) => service!), name, action);
+    for (const name of services) findService(releases.map(({ service }) => service), name, action);
     const otherMembers = ({ id }: DesiredReplica) =>
       store.otherMembers(observed.instances.get(id)!.workload.sourceRequest!.replica!, volumeRecords).map((
         member,
@@ -136,16 +136,16 @@ export class Restarts {
     const inPlace = steps.filter((step) => step.kind !== "rerun");
     const unnamedOf = (ids: readonly string[]) =>
       releases.filter(({ replicaIds }) => replicaIds.some((id) => ids.includes(id)))
-        .map(({ service }) => service!.name).filter((name) => !services.includes(name));
+        .map(({ service }) => service.name).filter((name) => !services.includes(name));
     this.#options.dataImages.requireNamed(run.application, {
       resumed: unnamedOf(inPlace.map(({ replica }) => replica.id)),
       renewed: unnamedOf(steps.flatMap((step) => step.kind === "rerun" ? step.ids : [])),
       action,
     });
     for (const { replica } of inPlace) {
-      checkHostRole(replica.release.service!.template!, run.client);
-      checkEntry(replica.release.service!.template!, { ...run, store });
-      const volumes = requestedVolumes(replica.release.service!.template!);
+      checkHostRole(replica.release.service.template, run.client);
+      checkEntry(replica.release.service.template, { ...run, store });
+      const volumes = requestedVolumes(replica.release.service.template);
       requireCurrentVolumes(volumes, { store, volumeRecords, own: run.application });
       const absence = absenceOf(observed.instances.get(replica.id));
       if (absence === undefined) continue;
@@ -206,7 +206,7 @@ export class Restarts {
     if (!this.#serving(run).some(({ replicaIds }) => replicaIds.includes(id))) return undefined;
     const progress = (state: string): RolloutMessage => {
       const text = [state, this.#observe(run).instances.get(id)?.nodeName].filter(Boolean).join(" on ");
-      return { event: { case: "step", value: { service: release.service!.name, slot, text } } };
+      return { event: { case: "step", value: { service: release.service.name, slot, text } } };
     };
     if (kind !== "wait") yield progress("restarting");
     const problem = await this.#takeTurn(step, run);
@@ -266,5 +266,5 @@ export class Restarts {
 }
 
 function nameOf({ release, slot }: DesiredReplica, { application }: Run): string {
-  return replicaName({ application, service: release.service!.name, slot });
+  return replicaName({ application, service: release.service.name, slot });
 }

@@ -104,7 +104,7 @@ export class ServiceJobs {
     if (revision === undefined) throw notReceived(action, key);
     const [given] = application.services;
     const releases = revision.services;
-    const before = releases.map(({ service }) => service!);
+    const before = releases.map(({ service }) => service);
     // Remove the job's time to live, so that its other settings can be validated like those of a service.
     // Services may not have a time to live.
     const lasting = { ...given, template: given.template && { ...given.template, ttlSeconds: 0 } };
@@ -113,14 +113,14 @@ export class ServiceJobs {
       services: [...before.filter((each) => each.name !== given.name), lasting],
     }, action);
     checkImages(application, action);
-    checkGrants(given.template!, { store, application: name });
+    checkGrants(given.template, { store, application: name });
     checkTokenSources(application.sources, { client: options.client, action });
     await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
     const guarded = await this.#guard(application, { ...options, action });
-    const keyed = withKeyedNames({ ...application, services: guarded.services }, {
-      application: name,
-      key: contentKeyAfter(revision),
-    });
+    const keyed = withKeyedNames(
+      { ...application, services: guarded.services },
+      { application: name, key: contentKeyAfter(revision) },
+    );
     const { services: [service], warnings } = await imageChoice.choose(name, {
       ...options,
       action,
@@ -211,9 +211,9 @@ export class ServiceJobs {
  * the network namespace to join and, for a global service, the first replica's node and volumes.
  */
 function asFirstReplica(service: Service, releases: readonly ServiceRelease[]): Service {
-  const { nodes } = releases.find((each) => each.service!.name === service.name) ?? {};
+  const { nodes } = releases.find((each) => each.service.name === service.name) ?? {};
   const own = create(ServiceReleaseSchema, { service, nodes, replicaIds: [""] });
-  return desiredReplicas({ services: [own, ...releases] })[0].release.service!;
+  return desiredReplicas({ services: [own, ...releases] })[0].release.service;
 }
 
 /**
@@ -230,7 +230,7 @@ function jobRequest(
     replicas: readonly ListedInstance[];
   },
 ): VmSpawnRequest {
-  const template = service.template!;
+  const template = service.template;
   const sharer = replicas.find(({ workload }) =>
     commonDirectory(pinnedDirectories(template), pinnedDirectories(workload.sourceRequest!)) !== undefined
   );

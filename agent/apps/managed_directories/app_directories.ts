@@ -44,7 +44,7 @@ export class AppDirectories {
     const { store, volumeRecords } = this.#options;
     const stored = this.ofNodes(application);
     const { volumes } = stored;
-    const services = store.releases(application).map(({ service }) => withDirectoryVolumes(service!, volumes))
+    const services = store.releases(application).map(({ service }) => withDirectoryVolumes(service, volumes))
       .reverse();
     const used = volumesOf(services.map((service) => ({ service })));
     if (used.length + volumes.length + stored.origins.length + stored.mounts.length === 0) return stored;
@@ -161,8 +161,8 @@ export function requireCurrentVolumes(
   }
 }
 
-function volumesOf(releases: readonly { service?: Service }[]): string[] {
-  return releases.flatMap(({ service }) => requestedVolumes(service!.template!));
+function volumesOf(releases: readonly { service: Service }[]): string[] {
+  return releases.flatMap(({ service }) => requestedVolumes(service.template));
 }
 
 /**
@@ -175,8 +175,8 @@ export function sourceNodes(
   { folders, home }: Pick<Application, "folders"> & { home: HomeNode | undefined },
 ): Map<string, string> {
   return new Map(releases.flatMap(({ service }) => {
-    const { name, template } = service!;
-    const volumes = requestedVolumes(template!);
+    const { name, template } = service;
+    const volumes = requestedVolumes(template);
     const node = folders?.volumes.find(({ volume }) => volumes.includes(volume))?.node ??
       (home && Object.hasOwn(home.replicas, name) && home.node);
     return node ? [[name, node]] : [];

@@ -54,7 +54,7 @@ function directoryNote(
   { name, template }: Service,
   { uses, isReachable, isInPlace, action }: DataNotesOptions & { action: string },
 ): { text: string; isRisk: boolean }[] {
-  const paths = pinnedDirectories(template!);
+  const paths = pinnedDirectories(template);
   if (paths.length === 0) return [];
   const own = uses.filter(({ service }) => service === name);
   const known = own.length > 0 ? own : uses.filter((use) => commonDirectory(paths, use.paths) !== undefined);
@@ -62,7 +62,7 @@ function directoryNote(
     known.map(({ nodeId, nodeName }) => isReachable(nodeId) ? nodeName : `${nodeName} (unreachable)`),
   );
   const directories = paths.join(", ");
-  const named = namedNode(template!);
+  const named = namedNode(template);
   const hasFollowed = named !== undefined && paths.every((path) => isInPlace(path, named));
   const left = hasFollowed
     ? undefined
@@ -74,7 +74,7 @@ function directoryNote(
     : nodes.size === 0
     ? `will stay on the node on which it first uses ${directories}`
     : `stays on ${[...nodes].join(" and ")}, where its data in ${directories} is`;
-  const stopsFirst = ["update", "recreate"].includes(action) && writtenDirectories(template!).length > 0;
+  const stopsFirst = ["update", "recreate"].includes(action) && writtenDirectories(template).length > 0;
   const isRisk = named === undefined ? known.some(({ nodeId }) => !isReachable(nodeId)) : left !== undefined;
   return [{
     text: `${name} ${place}${stopsFirst ? "; it stops before its new version starts" : ""}`,
@@ -84,7 +84,7 @@ function directoryNote(
 
 /** Returns the notes on how a service's network shares affect its backups, updates and failover. */
 function shareNotes({ name, template }: Service): string[] {
-  const [all, exclusive] = [mountedShares(template!), exclusiveShares(template!)];
+  const [all, exclusive] = [mountedShares(template), exclusiveShares(template)];
   if (all.length === 0) return [];
   const backups = `${name} mounts ${all.join(", ")}; backups and mirrors leave out the files there`;
   if (exclusive.length === 0) return [backups];
@@ -111,14 +111,14 @@ function partingWarnings(
   { name, template }: Service,
   { services, uses }: { services: readonly Service[]; uses: readonly DirectoryUse[] },
 ): string[] {
-  const named = namedNode(template!);
+  const named = namedNode(template);
   if (named === undefined) return [];
   return services.flatMap((other) => {
-    const directory = commonDirectory(pinnedDirectories(other.template!), pinnedDirectories(template!));
+    const directory = commonDirectory(pinnedDirectories(other.template), pinnedDirectories(template));
     const homes = uses.filter(({ service }) => service === other.name);
     const isApart = homes.length > 0 &&
       !homes.some(({ nodeId, nodeName }) => [nodeId, nodeName].includes(named));
-    if (directory === undefined || !isApart || namedNode(other.template!) !== undefined) return [];
+    if (directory === undefined || !isApart || namedNode(other.template) !== undefined) return [];
     return `${other.name} stays on ${
       homes[0].nodeName
     }, so its ${directory} is not that of ${name}; give both the same node`;

@@ -58,7 +58,7 @@ export class DataGuard {
     const outdated = outdatedProblem(given.folders);
     if (outdated !== undefined) throw cannot(action, "precondition", outdated);
     checkSources(given.sources, given);
-    const present = call.store.releases(application).map(({ service }) => service!);
+    const present = call.store.releases(application).map(({ service }) => service);
     const localMounts = given.sources.localMounts.filter(({ service }) =>
       given.services.some(({ name }) => name === service)
     );
@@ -73,7 +73,7 @@ export class DataGuard {
     requireInnerPaths(proposal, present);
     requireSentFiles(proposal, present);
     requireCompleteCopies(proposal);
-    const volumes = services.flatMap(({ template }) => requestedVolumes(template!));
+    const volumes = services.flatMap(({ template }) => requestedVolumes(template));
     requireCompleteVolumes(volumes, { ...call, own: application });
     requireCurrentVolumes(volumes, { ...call, own: application });
     const folders = nextRecord(proposal, present);

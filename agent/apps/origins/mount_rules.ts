@@ -82,7 +82,7 @@ export function withChosenSources(proposal: Proposal, present: readonly Service[
     const kept = changes[at].filter(({ choice }) => choice === "keep");
     const result = withKeptSources(service, kept);
     const foreign = scope &&
-      result.template!.mounts.find(({ type, source, target }) =>
+      result.template.mounts.find(({ type, source, target }) =>
         kept.some((each) => each.target === target) && (type !== "volume" || !scope.owns(source))
       );
     if (foreign) {

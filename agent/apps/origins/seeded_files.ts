@@ -70,7 +70,7 @@ export async function checkEditedFiles(
   call: Call,
 ): Promise<string[]> {
   const warnings = await Promise.all(sources.localMounts.map(async (local) => {
-    const { mounts, files } = services.find(({ name }) => name === local.service)!.template!;
+    const { mounts, files } = services.find(({ name }) => name === local.service)!.template;
     const mount = mounts.find(({ type, target }) => type === "volume" && target === local.target);
     const digest = files.find(({ target }) => target === local.target)?.record.split("/").at(-1);
     if (!mount || !digest || call.volumeRecords.holders(mount.source).length === 0) return [];

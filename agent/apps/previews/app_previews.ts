@@ -58,7 +58,7 @@ export function appPreviews(
       const preview = await previewChange((options) =>
         changes.revive(application, services, { ...optionsOf(context), ...options, reruns, areDependencies })
       );
-      const wanted = withDependencies(store.releases(application).map(({ service }) => service!), services);
+      const wanted = withDependencies(store.releases(application).map(({ service }) => service), services);
       const stopped = core.replicas(application).filter(({ workload }) => workload.status === "stopped")
         .map(serviceOf).filter((name) => services.length === 0 || wanted.includes(name));
       if (stopped.length > 0) preview.notes.unshift(`${someOf(stopped)} will start again`);
@@ -133,7 +133,7 @@ function previewOf({ changes, notes, details, warnings }: Plan): Preview {
 function restartNotes(steps: readonly RestartStep[]): string[] {
   const releases = new Map(
     steps.flatMap((step) => step.kind === "rerun" ? [] : step.replica.release)
-      .map((release) => [release.service!.name, release]),
+      .map((release) => [release.service.name, release]),
   );
   const notes = Array.from(
     releases,

@@ -17,7 +17,7 @@ export function adjustExits(application: string, { store, manager, log }: Replic
     replica?.application === application && restart === "" && !replica.exitIsFinal
   );
   if (replicas.length === 0) return;
-  const finalIds = store.releases(application).filter(({ service }) => service!.exitIsFinal)
+  const finalIds = store.releases(application).filter(({ service }) => service.exitIsFinal)
     .flatMap(({ replicaIds }) => replicaIds);
   for (const workload of replicas.filter(({ id }) => finalIds.includes(id))) {
     manager.makeExitFinal(workload).catch(

@@ -149,14 +149,14 @@ async function settle(
 ): Promise<{ problem?: string; warnings?: string[]; urls?: string[] }> {
   const services = store.revisions.get(name, revision)?.services ?? [];
   const slots = new Set(
-    desiredReplicas({ services }).map(({ release, slot }) => `${release.service!.name} ${slot}`),
+    desiredReplicas({ services }).map(({ release, slot }) => `${release.service.name} ${slot}`),
   );
   const isSurplus = ({ isLive, workload: { sourceRequest } }: ListedInstance) => {
     const { service = "", slot = 0 } = sourceRequest?.replica ?? {};
     return isLive && !slots.has(`${service} ${slot}`) &&
-      (merge !== undefined || services.some((each) => each.service!.name === service));
+      (merge !== undefined || services.some((each) => each.service.name === service));
   };
-  const own = services.filter(({ service }) => named.length === 0 || named.includes(service!.name));
+  const own = services.filter(({ service }) => named.length === 0 || named.includes(service.name));
   const beganMs = performance.now();
   while (store.record(name)?.revision === revision) {
     const observed = observe(core.replicas(name), store.rollout(name)?.value);
@@ -218,7 +218,7 @@ function* newSteps(
   const serving = store.rollout(name)?.value.servingIds ?? [];
   const instances = new Map(core.replicas(name).map((instance) => [instance.workload.id, instance]));
   const releases = new Map(
-    store.revisions.get(name, revision)?.services.map((release) => [release.service!, release]),
+    store.revisions.get(name, revision)?.services.map((release) => [release.service, release]),
   );
   const services = inOrder([...releases.keys()]).map((service) => releases.get(service)!);
   for (const { id, slot, release } of desiredReplicas({ services })) {
@@ -229,7 +229,7 @@ function* newSteps(
     if (known.get(id) === state) continue;
     known.set(id, state);
     const text = state === "starting" && status === "running" ? "started" : state;
-    const step = { service: release.service!.name, slot, text: `${text} on ${instance.nodeName}` };
+    const step = { service: release.service.name, slot, text: `${text} on ${instance.nodeName}` };
     yield { event: { case: "step", value: create(RolloutStepSchema, step) } };
   }
 }

@@ -284,11 +284,11 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       const { application, service } = await adoption.serviceOf(id, { ...options, imageRef });
       yield* follow(
         application,
-        await changes.setImage(application, { service, imageRef }, {
-          ...options,
-          acceptsLaterData,
-          trustsLoadedImages,
-        }),
+        await changes.setImage(
+          application,
+          { service, imageRef },
+          { ...options, acceptsLaterData, trustsLoadedImages },
+        ),
         context,
       );
     },
@@ -309,7 +309,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       return {};
     },
     listBuilds({ application }, context) {
-      const deployed = rollouts.store.desiredReleases(application).map(({ service }) => service!);
+      const deployed = rollouts.store.desiredReleases(application).map(({ service }) => service);
       return {
         digests: options.imageChoice.loaded.builds(application, {
           deployed,
@@ -436,7 +436,7 @@ export function limitRollback(
     // Clear two fields before checking the request against the token's limits, because the client did not
     // choose them. The image digest is set by a node or a build, and `homeTie`, which keeps the service on
     // one node, is recomputed for each revision.
-    const request: VmSpawnRequest = { ...template!, imageDigest: "", homeTie: undefined };
+    const request: VmSpawnRequest = { ...template, imageDigest: "", homeTie: undefined };
     const kept = present.find((each) => each.name === name)?.template;
     limitRequest(request, {
       schema: VmSpawnRequestSchema,
@@ -448,7 +448,7 @@ export function limitRollback(
     // The check above for tokens with a limited scope may have changed the request's runtime to require KVM.
     // Reject the rollback in that case, because it would deploy the stored service definition, which lacks
     // this safeguard.
-    if (request.runtime !== template!.runtime) {
+    if (request.runtime !== template.runtime) {
       throw denied(
         "roll back service",
         name,

@@ -114,7 +114,7 @@ export class AppStates {
     const services = (shown?.services ?? []).map((release) => ({
       ...this.#service(release, { observed, reach }),
       renewedVolumes: this.#renewedVolumes(name, release),
-      newerImage: this.#options.imageChoice.newerImage(name, release.service!),
+      newerImage: this.#options.imageChoice.newerImage(name, release.service),
     }));
     // If the revision to show is missing, report the application as "rolling out". Records arrive in any
     // order, so this node may learn that a rollout has finished before it has received the revision.
@@ -141,7 +141,7 @@ export class AppStates {
     { service, replicaIds }: ServiceRelease,
     { observed, reach }: { observed: Observed; reach: NodeReach },
   ): ServiceState {
-    const template = service!.template!;
+    const template = service.template;
     const { instances } = observed;
     // Also read the volumes from the running replicas' spawn requests. These include the volumes that the
     // image declares, which the service's template lacks (see `SlotVolumes`).
@@ -152,7 +152,7 @@ export class AppStates {
     const directories = nodes === "" ? [] : pinnedDirectories(template).map((path) => [path, nodes]);
     const copyStates = primaries.flatMap((volume) => this.#copiesOf(volume, reach));
     return create(ServiceStateSchema, {
-      name: service!.name,
+      name: service.name,
       image: template.imageRef,
       replicas: replicaIds.length,
       ready: replicaIds.length - unavailableIds({ service, replicaIds }, observed).length,
@@ -182,9 +182,9 @@ export class AppStates {
    * `ServiceState.renewed_volumes`. A global service has such volumes on each of its nodes.
    */
   #renewedVolumes(application: string, release: ServiceRelease): string[] {
-    const targets = nestedAnonymousTargets(release.service!, application);
+    const targets = nestedAnonymousTargets(release.service, application);
     if (targets.length === 0) return [];
-    return variantsOf(release).flatMap(({ template }) => template!.mounts)
+    return variantsOf(release).flatMap(({ template }) => template.mounts)
       .filter(({ target }) => targets.includes(target)).map(({ source }) => source)
       .filter((name) => this.#options.volumeRecords.holders(name).length > 0);
   }
@@ -326,12 +326,12 @@ export class AppUrls {
     const rollout = store.rollout(application)?.value;
     const key = rollout?.serving || (rollout?.phase === "failed" ? "" : store.record(application)?.revision);
     const services = (store.revisions.get(application, key ?? "")?.services ?? []).map(({ service }) =>
-      service!
+      service
     )
       .filter((service) => replicaCount(service) > 0).map((service) => ({
         ...specOf(service),
         name: service.name,
-        isPrivate: !this.arePublic && privateUrlPort(service.template!) !== undefined,
+        isPrivate: !this.arePublic && privateUrlPort(service.template) !== undefined,
       }));
     const named = services.filter(({ ports, published }) => ports.length > 0 || published.some(isOpenTcp));
     const { nodeHost, unregisteredDomain } = this.#hosts();

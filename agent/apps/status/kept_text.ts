@@ -82,5 +82,5 @@ function stateOf(ids: readonly string[], observed: Observed): keyof typeof SENTE
 function nameOf({ service, replicaIds, outdated }: ServiceRelease): string {
   const updated = replicaIds.filter((id) => !(id in outdated)).length;
   const share = updated < replicaIds.length ? ` (${updated} of ${replicaIds.length} replicas)` : "";
-  return `"${service!.name}"${share}`;
+  return `"${service.name}"${share}`;
 }

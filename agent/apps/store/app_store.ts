@@ -115,7 +115,7 @@ export class AppStore extends AppRecords
     const serving = this.rollout(name)?.value.serving ?? desired;
     const revision = serving === desired ? undefined : this.revisions.get(name, serving);
     if (revision === undefined) return [];
-    return revision.services.flatMap(({ service }) => applicationAddresses(name, [service!]))
+    return revision.services.flatMap(({ service }) => applicationAddresses(name, [service]))
       .map(({ kind, value }) => `${kind}/${value}`);
   }
 
@@ -137,7 +137,7 @@ export class AppStore extends AppRecords
   dependenciesOf({ application, service }: { application: string; service: string }): Dependency[] {
     const key = this.rollout(application)?.value.serving || this.record(application)?.revision;
     const revision = this.revisions.get(application, key ?? "");
-    return allDependencies(revision?.services.map((release) => release.service!) ?? [], service);
+    return allDependencies(revision?.services.map((release) => release.service) ?? [], service);
   }
 
   /**
@@ -232,7 +232,7 @@ export class AppStore extends AppRecords
     );
     const group = this.groupOf(replica).services.map(({ name }) => name);
     const isOwn = ({ slot, release: { service } }: SetReplica) =>
-      group.includes(service!.name) || (service!.name === replica.service && slot === replica.slot);
+      group.includes(service.name) || (service.name === replica.service && slot === replica.slot);
     const desired = this.#current(application).at(0)?.services.flatMap(({ replicaIds }) => replicaIds);
     const wanted = new Set(desired).difference(new Set(this.rollout(application)?.value.completedIds));
     return otherMembers(sets, isOwn).filter(({ id }) => wanted.has(id));
@@ -247,7 +247,7 @@ export class AppStore extends AppRecords
     if (this.record(application)?.isRemoving !== false) return false;
     if (!this.rollout(application)?.value.serving && this.isWithheld(application)) return false;
     return this.directories.get(application).volumes.some((each) => each.volume === volume) ||
-      this.releases(application).some(({ service }) => requestedVolumes(service!.template!).includes(volume));
+      this.releases(application).some(({ service }) => requestedVolumes(service.template).includes(volume));
   }
 
   /**
@@ -270,7 +270,7 @@ export class AppStore extends AppRecords
     if (!this.#hasCopies.has(name)) {
       const counts = this.#current(name).flatMap((
         { copies = 0, services },
-      ) => [copies, ...services.map(({ service }) => service!.template!.volumeCopies)]);
+      ) => [copies, ...services.map(({ service }) => service.template.volumeCopies)]);
       // No revision of the application is readable. Do not cache that, because an encrypted revision may
       // become readable without any change to its record, which would leave the cache stale.
       if (counts.length === 0) return false;

@@ -47,9 +47,17 @@ export function encodeCompact(revision: AppRevision): Uint8Array {
   return Buffer.concat([Uint8Array.of(COMPACT_MARK), toBinary(CompactRevisionSchema, compact)]);
 }
 
-/** Reverses {@linkcode encodeRevision}. Throws an Error if the bytes are damaged. */
+/** Reverses {@linkcode encodeRevision}. Throws an Error if the bytes are damaged, or lack what the type requires. */
 export function decodeRevision(bytes: Uint8Array): AppRevision {
-  if (!isCompact(bytes)) return fromBinary(AppRevisionSchema, bytes);
+  const revision = isCompact(bytes) ? decodeCompact(bytes) : fromBinary(AppRevisionSchema, bytes);
+  const services = revision.services.flatMap((
+    { service, outdated },
+  ) => [service, ...Object.values(outdated)]);
+  if (services.every((service) => service?.template !== undefined)) return revision;
+  throw new Error("a service has no template");
+}
+
+function decodeCompact(bytes: Uint8Array): AppRevision {
   const { revision, variables, environments } = fromBinary(CompactRevisionSchema, bytes.subarray(1));
   if (revision === undefined) throw new Error("the compact revision is empty");
   for (const [at, template] of templatesOf(revision).entries()) {

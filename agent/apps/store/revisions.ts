@@ -169,11 +169,11 @@ export class AppRevisions {
     if (revision === undefined) return;
     let isChanged = false;
     const services = revision.services.map((release) => {
-      const { template, name: service } = release.service!;
+      const { template, name: service } = release.service;
       const imageDigest = digests.get(service);
-      if (template!.imageDigest !== "" || template!.imageRef.includes("@") || !imageDigest) return release;
+      if (template.imageDigest !== "" || template.imageRef.includes("@") || !imageDigest) return release;
       isChanged = true;
-      return { ...release, service: { ...release.service!, template: { ...template!, imageDigest } } };
+      return { ...release, service: { ...release.service, template: { ...template, imageDigest } } };
     });
     if (!isChanged) return;
     const value = encodeRevision({ ...revision, services });
@@ -328,12 +328,12 @@ export class AppRevisions {
       atMs: record.atMs,
       contents: contentsOf(revision),
       images: revision.services.flatMap(({ service }) => {
-        const { imageRef, imageDigest } = service!.template!;
-        const mounted = mountedImages(service!.template!).map((each) => ({
+        const { imageRef, imageDigest } = service.template;
+        const mounted = mountedImages(service.template).map((each) => ({
           service: each.imageRef,
           ...each,
         }));
-        return [{ service: service!.name, imageRef, imageDigest }, ...mounted];
+        return [{ service: service.name, imageRef, imageDigest }, ...mounted];
       }),
       isIncidental: followsNodes || isRepetition,
       lineage: contentKey.toHex(),
@@ -352,11 +352,7 @@ export class AppRevisions {
   }
 
   #read(record: StoredRecord): AppRevision | undefined {
-    return this.#records.read(record, (bytes) => {
-      const revision = decodeRevision(bytes);
-      if (revision.services.every(({ service }) => service?.template !== undefined)) return revision;
-      throw new Error("a service has no template");
-    });
+    return this.#records.read(record, decodeRevision);
   }
 }
 
@@ -369,8 +365,8 @@ function newestFirst(a: { key: string }, b: { key: string }): number {
  * included.
  */
 function contentsOf({ services, project }: AppRevision): string[] {
-  const records = services.flatMap(({ service, outdated }) => [service!, ...Object.values(outdated)]).flatMap(
-    ({ template }) => template!.files.map(({ record }) => record),
+  const records = services.flatMap(({ service, outdated }) => [service, ...Object.values(outdated)]).flatMap(
+    ({ template }) => template.files.map(({ record }) => record),
   );
   return [...new Set(records), project].filter((key) => key.startsWith(CONTENT));
 }

@@ -154,13 +154,13 @@ function withChangedServices(
 ): AppRevision {
   let isChanged = false;
   const changed = (service: Service) => {
-    const template = withSources(service.template!, changesOf(service.name));
+    const template = withSources(service.template, changesOf(service.name));
     isChanged ||= template !== service.template;
     return { ...service, template };
   };
   const services = revision.services.map((release) => ({
     ...release,
-    service: changed(release.service!),
+    service: changed(release.service),
     outdated: Object.fromEntries(Object.entries(release.outdated).map(([id, each]) => [id, changed(each)])),
   }));
   return isChanged ? { ...revision, services } : revision;

@@ -94,8 +94,8 @@ export function checkPullPolicy(policy: string): void {
  */
 export function checkImages({ name, services }: Application, action: string): void {
   for (const { name: service, template } of services) {
-    checkClientDigest(template!);
-    const owner = imagesOf(template!).map(({ imageRef }) => ownerOfImage(parseReference(imageRef)) ?? name)
+    checkClientDigest(template);
+    const owner = imagesOf(template).map(({ imageRef }) => ownerOfImage(parseReference(imageRef)) ?? name)
       .find((each) => each !== name);
     if (owner === undefined) continue;
     const reason = `the image of service "${service}" belongs to application "${owner}"; ` +
@@ -178,8 +178,8 @@ function checkPattern(pattern: string, what: string): void {
 }
 
 function checkNetworkOwner({ template, dependsOn, isGlobal }: Service, services: readonly Service[]): void {
-  if (joinedWorkload(template!) !== undefined) throw new Error("it can join only the network of a service");
-  const name = joinedService(template!);
+  if (joinedWorkload(template) !== undefined) throw new Error("it can join only the network of a service");
+  const name = joinedService(template);
   if (name === undefined) return;
   const refuse = (reason: string) => new Error(`it cannot join the network of "${name}": ${reason}`);
   const owner = services.find((each) => each.name === name);
@@ -198,11 +198,11 @@ function checkNetworkOwner({ template, dependsOn, isGlobal }: Service, services:
 
 function checkGlobal({ template, replicas = 1 }: Service, services: readonly Service[]): void {
   if (replicas > 1) throw new Error("it is global, so replicas must be 1 (one on each node) or 0");
-  if (template!.node !== "") throw new Error("it is global; choose its nodes by constraints");
-  parseConstraints(template!.constraints);
+  if (template.node !== "") throw new Error("it is global; choose its nodes by constraints");
+  parseConstraints(template.constraints);
   for (const { name, template: other, isGlobal } of services) {
     const volume = other &&
-      requestedVolumes(other).find((each) => requestedVolumes(template!).includes(each));
+      requestedVolumes(other).find((each) => requestedVolumes(template).includes(each));
     if (isGlobal || volume === undefined) continue;
     throw new Error(
       `it has a volume "${volume}" on each node, which "${name}" cannot share; give both services a bind mount instead`,

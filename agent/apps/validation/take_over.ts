@@ -52,9 +52,7 @@ export function withTakenImage(
 ): Service {
   const imageDigest = Object.entries(takeOver?.imageDigests ?? {}).find(([name]) => name === service.name)
     ?.[1];
-  return imageDigest === undefined
-    ? service
-    : { ...service, template: { ...service.template!, imageDigest } };
+  return imageDigest === undefined ? service : { ...service, template: { ...service.template, imageDigest } };
 }
 
 /**

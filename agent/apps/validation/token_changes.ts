@@ -70,17 +70,17 @@ export function checkReleases(
   const affected = releases.filter((release) =>
     definesServices || changesTemplate(release, earlier) || startsReplicas(release, earlier)
   );
-  checkMounts(affected.map(({ service }) => service!), {
+  checkMounts(affected.map(({ service }) => service), {
     store,
     folders: store.directories.get(name),
     action,
   });
   for (const { service } of affected) {
-    const before = earlier.find((each) => each.service!.name === service!.name)?.service?.template;
-    checkProjectImages(service!.template!, {
+    const before = earlier.find((each) => each.service.name === service.name)?.service?.template;
+    checkProjectImages(service.template, {
       store,
       client,
-      service: { application: name, name: service!.name, before },
+      service: { application: name, name: service.name, before },
     });
   }
 }

@@ -50,7 +50,7 @@ export function checkMounts(
   const all = [folders, ...byName.values()];
   for (const { name, template } of services) {
     const granted = folders.rootMounts.filter(({ service }) => service === name);
-    const excess = template!.mounts.find((mount) =>
+    const excess = template.mounts.find((mount) =>
       // Find a mount that a client with an API token may not add. It may not mount anything inside a project
       // directory. If root has granted this application host paths, it may not mount other host paths either,
       // because such a path could be a symbolic link to a granted one.
@@ -58,9 +58,9 @@ export function checkMounts(
       !granted.some((each) =>
         isGrantedBy(mount, { granted: each.mount!, folders }) &&
         isOnSameNode(mount, { granted: each.mount!, folders }) &&
-        each.hiddenPaths.every((path) => isHidden(path, hiddenPaths(mount, { request: template!, folders })))
+        each.hiddenPaths.every((path) => isHidden(path, hiddenPaths(mount, { request: template, folders })))
       )
-    ) ?? template!.files.find(({ record }) => folders.home === undefined && isCopyOfHome(record, byName));
+    ) ?? template.files.find(({ record }) => folders.home === undefined && isCopyOfHome(record, byName));
     if (excess === undefined) continue;
     const subject = mountName({ service: name, target: excess.target });
     throw cannot(
@@ -166,9 +166,9 @@ export function checkEntry(
 function possibleMounts({ mounts, replica }: VmSpawnRequest, store: Pick<StoredMounts, "releases">): Mount[] {
   if (mounts.every(({ target }) => target !== "")) return mounts;
   const releases = store.releases(replica?.application ?? "").filter(({ service }) =>
-    service!.name === replica!.service
+    service.name === replica!.service
   );
-  if (releases.length > 0) return releases.flatMap(({ service }) => service!.template!.mounts).concat(mounts);
+  if (releases.length > 0) return releases.flatMap(({ service }) => service.template.mounts).concat(mounts);
   return mounts.map((mount) => ({
     ...mount,
     source: mount.type === "bind" ? "/" : mount.source,

@@ -24,7 +24,7 @@ Deno.test("only an administrator controls a service to which root's deployment h
   const mounts = [{ type: "bind", source: "/", target: "/host", readOnly: true }];
   const { template } = create(ServiceSchema, { template: { mounts } });
   const check = (role: "admin" | "operate") =>
-    checkMountRole(template!, { store: fake<StoredMounts>({}), folders, client: { name: "ci", role } });
+    checkMountRole(template, { store: fake<StoredMounts>({}), folders, client: { name: "ci", role } });
   check("admin");
   assert.throws(() => check("operate"), /cluster's keys; use a token with the role admin/);
 });

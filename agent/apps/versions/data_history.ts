@@ -101,9 +101,9 @@ export class DataHistory {
       releases.filter(({ replicaIds }) => !replicaIds.every(isLeftByRestore));
     const serving = active(store.revisions.get(application, key)?.services ?? []);
     const started = active(store.desiredReleases(application)).filter(({ service, replicaIds }) => {
-      const { name, template } = service!;
-      const old = serving.find((each) => each.service!.name === name);
-      if (old && isSameImage(imageOf(name, old.service!.template!), imageOf(name, template!))) return true;
+      const { name, template } = service;
+      const old = serving.find((each) => each.service.name === name);
+      if (old && isSameImage(imageOf(name, old.service.template), imageOf(name, template))) return true;
       // Once the old replica is stopped, the new one can start before this node hears of it.
       return halted.some(({ id }) => old?.replicaIds.includes(id)) ||
         replicaIds.some((id) => instances.has(id) || core.isStopped(id));
@@ -133,18 +133,18 @@ export class DataHistory {
   }
 
   #useOf(application: string, release: ServiceRelease): DataUse {
-    const { name, template } = release.service!;
+    const { name, template } = release.service;
     const declared = desiredReplicas({ services: [release] })
       .flatMap((replica) => this.#options.volumeRecords.declaredBy(slotIdOf(application, replica)))
       .map((source) => ({ source, subpath: "" }));
-    const mounted = variantsOf(release).flatMap((each) => each.template!.mounts)
+    const mounted = variantsOf(release).flatMap((each) => each.template.mounts)
       .filter(({ type, readOnly }) => type === "volume" && !readOnly);
     const places = [
       ...[...mounted, ...declared].flatMap((mount) => this.#placesIn(application, mount)),
-      ...writtenDirectories(template!),
-      ...exclusiveShares(template!).map((address) => `share:${address}`),
+      ...writtenDirectories(template),
+      ...exclusiveShares(template).map((address) => `share:${address}`),
     ];
-    return { ...imageOf(name, template!), places: [...new Set(places)].sort() };
+    return { ...imageOf(name, template), places: [...new Set(places)].sort() };
   }
 
   /**

@@ -177,7 +177,7 @@ export class DataImages {
     const releases: ServiceRelease[] = store.releases(application);
     const replicas = new Map<string, ReplicaImage>();
     for (const { id, release: { service } } of desiredReplicas({ services: releases })) {
-      replicas.set(id, { ...imageOf(service!.name, service!.template!), id, isDesired: true });
+      replicas.set(id, { ...imageOf(service.name, service.template), id, isDesired: true });
     }
     for (const instance of core.replicas(application)) {
       const { id, sourceRequest } = instance.workload;

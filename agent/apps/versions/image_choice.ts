@@ -67,14 +67,14 @@ export class ImageChoice {
     const { versions, images, imageRecords } = this.#options;
     const { before, policyOf, signal } = request;
     const nowMs = this.#options.nowMs();
-    const known = (service: Service) => versions.get(application, service.template!.imageRef);
+    const known = (service: Service) => versions.get(application, service.template.imageRef);
     const due = request.services.filter((service) =>
       isPullDue(service, { policy: policyOf?.(service), known: known(service), nowMs })
     );
     const { digests, failures } = await this.ask(due, signal);
     for (const service of due) requirePull(service, { ...request, failures, known: known(service) });
     for (const service of request.services) {
-      const { imageRef, imageDigest } = service.template!;
+      const { imageRef, imageDigest } = service.template;
       // If the service already specifies its image's digest, as after a migration from Docker, record that
       // digest for the image tag as if it had been pulled. The cluster then remembers the digest even after
       // the application is removed.
@@ -83,7 +83,7 @@ export class ImageChoice {
       }
     }
     const services = await Promise.all(request.services.map(async (service) => {
-      const template = service.template!;
+      const template = service.template;
       const { imageRef } = template;
       const policy = policyOf?.(service);
       if (policy === undefined || imageRef.includes("@")) return service;
@@ -122,7 +122,7 @@ export class ImageChoice {
         return await versions.put(application, [
           ...pulled,
           ...takenVersions(versions.list(application).filter(isUnasked), services),
-        ], services.map(({ template }) => template!.imageRef));
+        ], services.map(({ template }) => template.imageRef));
       },
     };
   }
@@ -163,7 +163,7 @@ export class ImageChoice {
     const digests = new Map<string, string>();
     const failures = new Map<string, string>();
     const tags = new Set(
-      services.map(({ template }) => template!.imageRef).filter((ref) => this.isRegistryTag(ref)),
+      services.map(({ template }) => template.imageRef).filter((ref) => this.isRegistryTag(ref)),
     );
     await Promise.all(Array.from(tags, async (tag) => {
       try {
@@ -191,7 +191,7 @@ export class ImageChoice {
    * already runs that digest.
    */
   newerImage(application: string, { template, pullPolicy }: Service): string {
-    const { imageRef, imageDigest } = template!;
+    const { imageRef, imageDigest } = template;
     const latest = this.#options.versions.get(application, imageRef)?.latestDigest ?? imageDigest;
     const isOutdated = imageDigest !== "" && latest !== imageDigest;
     return isOutdated && pullPolicy !== "never" && this.isRegistryTag(imageRef) ? latest : "";
@@ -204,11 +204,11 @@ export class ImageChoice {
   async #requireTrusted({ name, template }: Service, request: ChoiceRequest): Promise<void> {
     const { before, client, trustsLoadedImages, action } = request;
     // Clients other than administrators are rejected for their role.
-    if (trustsLoadedImages || !isAdmin(client) || !needsAdmin(template!)) return;
+    if (trustsLoadedImages || !isAdmin(client) || !needsAdmin(template)) return;
     const deployed = before.find((each) => each.name === name)?.template;
     const isKept = deployed !== undefined && needsAdmin(deployed) && deployed.imageDigest !== "" &&
-      deployed.imageDigest === template!.imageDigest;
-    const reason = isKept ? undefined : await distrustOf(template!, this.#options);
+      deployed.imageDigest === template.imageDigest;
+    const reason = isKept ? undefined : await distrustOf(template, this.#options);
     if (reason === undefined) return;
     const why = `service "${name}" has host privileges or Docker's socket, but ${reason}. ` +
       "Build or load the image yourself, or accept it with --yes (in the API, trustsLoadedImages)";
@@ -216,7 +216,7 @@ export class ImageChoice {
   }
 
   async #requirePresent({ name, template }: Service, action: string): Promise<string> {
-    const wanted = parseReference(template!.imageRef).name;
+    const wanted = parseReference(template.imageRef).name;
     const image = (await this.#options.images.names()).find(({ name }) => name === wanted);
     if (image !== undefined) return image.digest;
     const reason = `service "${name}" never pulls its image, and "${wanted}" is not here; ` +
@@ -236,7 +236,7 @@ function requirePull(
     known: KnownVersion | undefined;
   },
 ): void {
-  const { imageRef, imageDigest } = service.template!;
+  const { imageRef, imageDigest } = service.template;
   const reason = failures.get(imageRef);
   if (reason === undefined || imageDigest !== "" || service.isDisabled) return;
   const kept = keptDigest(service, { before, known });

@@ -93,15 +93,13 @@ export class ImageUpdates {
 
   async #check(application: string, signal: AbortSignal): Promise<void> {
     const { store, versions, choice, log } = this.#options;
-    const services = store.releases(application).map(({ service }) => service!)
-      .filter(({ pullPolicy, template }) => pullPolicy !== "never" && template!.imageDigest !== "");
+    const services = store.releases(application).map(({ service }) => service)
+      .filter(({ pullPolicy, template }) => pullPolicy !== "never" && template.imageDigest !== "");
     const { digests, failures } = await choice.ask(services, signal);
     for (const [image, reason] of failures) log.warn("cannot look for a newer image", { image, reason });
     const moved = () =>
       [...digests].flatMap(([imageRef, latestDigest]) => {
-        const digest = services.find(({ template }) =>
-          template!.imageRef === imageRef
-        )!.template!.imageDigest;
+        const digest = services.find(({ template }) => template.imageRef === imageRef)!.template.imageDigest;
         const known = versions.get(application, imageRef) ??
           pulledVersion({ imageRef, digest }, { nowMs: 0, isPending: false });
         return known.latestDigest === latestDigest ? [] : { ...known, latestDigest };

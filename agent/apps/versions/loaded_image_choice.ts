@@ -51,7 +51,7 @@ export class LoadedImageChoice {
     const digests = new Map(
       deployed.filter(({ isDisabled }) => !isDisabled).map((
         { template },
-      ) => [template!.imageRef, template!.imageDigest]),
+      ) => [template.imageRef, template.imageDigest]),
     );
     for (const latest of this.#records.list()) {
       const image = latest.name.replace(/:latest$/, "");
@@ -73,7 +73,7 @@ export class LoadedImageChoice {
   /** Returns the digest of a service's loaded or built image, or "" if there is none yet. */
   digestOf(application: string, { name, template }: Service, request: LoadedRequest): string {
     const { keepsBuilds, before, updated, by, action } = request;
-    const { imageRef } = template!;
+    const { imageRef } = template;
     const latestDigest = this.#records.resolve(imageRef) ?? "";
     if (updated === name) return latestDigest;
     const latest = this.#records.get(imageRef);
@@ -96,7 +96,7 @@ export class LoadedImageChoice {
     service: Service,
     { policyOf, by }: LoadedRequest,
   ): string | undefined {
-    const { imageRef, imageDigest } = service.template!;
+    const { imageRef, imageDigest } = service.template;
     const latest = isBuild(imageRef) ? this.#records.get(imageRef) : undefined;
     if (latest === undefined || latest.digest === imageDigest || policyOf?.(service) === undefined) return;
     if (latest.loadedBy === by || latest.rolledBackIn?.includes(application)) return;
@@ -110,11 +110,11 @@ export class LoadedImageChoice {
    * The marks last until an image is loaded again.
    */
   async noteRollback(application: string, services: readonly Service[]): Promise<void> {
-    for (const [imageRef, users] of Map.groupBy(services, ({ template }) => template!.imageRef)) {
+    for (const [imageRef, users] of Map.groupBy(services, ({ template }) => template.imageRef)) {
       const latest = this.#records.get(imageRef);
       if (latest === undefined || latest.isQuarantined) continue;
       const { rolledBackIn: before = [] } = latest;
-      const isLeft = users.every(({ template }) => !["", latest.digest].includes(template!.imageDigest));
+      const isLeft = users.every(({ template }) => !["", latest.digest].includes(template.imageDigest));
       if (isLeft === before.includes(application)) continue;
       const rolledBackIn = isLeft ? [...before, application] : before.filter((each) => each !== application);
       await this.#records.put({ ...latest, rolledBackIn }).catch(ignoreFullQuota);

@@ -109,8 +109,8 @@ export class AppCopies {
     const overridden = new Set<string>();
     const reduced = new Set<string>();
     for (const replica of desiredReplicas(revision)) {
-      const service = replica.release.service!;
-      const template = service.template!;
+      const service = replica.release.service;
+      const template = service.template;
       const declared = this.#options.volumeRecords.declaredBy(slotIdOf(application, replica));
       const registers = this.#registers([...requestedVolumes(template), ...declared]);
       const volumeCopies = declaredCopies(service) || given || copies;
@@ -145,11 +145,11 @@ export class AppCopies {
   /** Returns the sentences of a deployment's plan that say which nodes will store newly mirrored volumes. */
   locate({ services }: AppRevision, before: AppRevision | undefined): string[] {
     const active = services.filter(({ replicaIds }) => replicaIds.length > 0);
-    return storageNotes(active.map(({ service }) => service!.template!), {
+    return storageNotes(active.map(({ service }) => service.template), {
       registerOf: (name) => this.#registers([name]).at(0),
       live: this.#options.view.liveNodes(),
       byDefault: this.#byDefault,
-      before: before?.services.map(({ service }) => service!.template!) ?? [],
+      before: before?.services.map(({ service }) => service.template) ?? [],
     });
   }
 
@@ -172,7 +172,7 @@ export class AppCopies {
       !instances.some(({ workload }) => workload.id === id)
     );
     return added.flatMap((replica) => {
-      const template = replica.release.service!.template!;
+      const template = replica.release.service.template;
       const { volumeCopies: copies, volumeMinCopies: minCopies } = template;
       const snapshots = template.mounts.some((mount) => mount.snapshots);
       const names = [
@@ -209,10 +209,10 @@ export class AppCopies {
    * `Conversions.remountIfShared`.
    */
   #newlyShared(revision: AppRevision, before: AppRevision | undefined): string[] {
-    const servicesOf = (each?: AppRevision) => each?.services.map(({ service }) => service!) ?? [];
+    const servicesOf = (each?: AppRevision) => each?.services.map(({ service }) => service) ?? [];
     const modeIn = (each: AppRevision | undefined, name: string) =>
       dataModeFor(name, writerCount(servicesOf(each), name));
-    const names = new Set(servicesOf(before).flatMap(({ template }) => requestedVolumes(template!)));
+    const names = new Set(servicesOf(before).flatMap(({ template }) => requestedVolumes(template)));
     const changeOf = (volume: string) => {
       if (!isOfManagedDirectory(volume)) {
         if (suffices(modeIn(before, volume), modeIn(revision, volume))) return undefined;
@@ -234,7 +234,7 @@ export class AppCopies {
   #lackOfPorts({ services }: AppRevision): string[] {
     const { volumeRecords, view } = this.#options;
     const mounted = services.filter(({ replicaIds }) => replicaIds.length > 0).flatMap(({ service }) =>
-      requestedVolumes(service!.template!).map((name) => ({ name, template: service!.template! }))
+      requestedVolumes(service.template).map((name) => ({ name, template: service.template }))
     );
     if (mounted.length === 0) return [];
     const registers = volumeRecords.registers();

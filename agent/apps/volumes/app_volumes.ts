@@ -103,13 +103,13 @@ export class AppVolumes {
       // decide which slots count. If the service has named volumes, all its replicas have run on one node,
       // and former slots count too. Otherwise only the current slots count, because the volumes of former
       // slots could be on any node.
-      const own = slots.filter(([, name]) => name === service!.name).map(([id]) => id);
+      const own = slots.filter(([, name]) => name === service.name).map(([id]) => id);
       const current = Array.from(
         { length: replicaIds.length || 1 },
-        (_, i) => slotId({ application, service: service!.name, slot: nodes.at(i)?.id ?? i + 1 }),
+        (_, i) => slotId({ application, service: service.name, slot: nodes.at(i)?.id ?? i + 1 }),
       );
-      const slotIds = named.length > 0 && !service!.isGlobal ? own : current;
-      const plan = parseBackup(service!.template!.backup);
+      const slotIds = named.length > 0 && !service.isGlobal ? own : current;
+      const plan = parseBackup(service.template.backup);
       for (const primary of primaries) {
         const { id, name } = primary;
         const isOwn = named.includes(name) || slotIds.some((each) => each === slotOfVolume(name));
@@ -142,11 +142,11 @@ function reasonByName(application: string, volume: string): string | undefined {
 
 /** Returns the per-node variants of a global service, or a list with just the service if it is not global. */
 export function variantsOf({ service, nodes }: ServiceRelease): Service[] {
-  return service!.isGlobal ? nodes.map((node) => onNode(service!, node)) : [service!];
+  return service.isGlobal ? nodes.map((node) => onNode(service, node)) : [service];
 }
 
 function volumesOf(services: readonly Service[]): Set<string> {
-  return new Set(services.flatMap(({ template }) => requestedVolumes(template!)));
+  return new Set(services.flatMap(({ template }) => requestedVolumes(template)));
 }
 
 /** Maps the id of every replica slot in these releases to the name of the slot's service. */
@@ -154,6 +154,6 @@ function slotsOf(application: string, releases: readonly ServiceRelease[]): Map<
   return new Map(
     desiredReplicas({ services: releases }).map((
       replica,
-    ) => [slotIdOf(application, replica), replica.release.service!.name]),
+    ) => [slotIdOf(application, replica), replica.release.service.name]),
   );
 }

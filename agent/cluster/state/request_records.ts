@@ -117,7 +117,7 @@ export class RequestRecords implements StoredRequests {
     const volumes = requestedVolumes(sourceRequest);
     if (volumes.length === 0) return [];
     const templates = this.#options.apps.groupOf(sourceRequest.replica).services.map(({ template }) =>
-      template!
+      template
     );
     return groupWith(volumes, templates, requestedVolumes).members;
   }

@@ -255,7 +255,7 @@ export class Certificates implements Feature {
     // Nodes publish their workloads without routes, so the routes' domains are read from the applications.
     const { apps } = this.#options;
     const templates = apps.knownNames().filter((name) => scope.covers(name))
-      .flatMap((name) => apps.releases(name)).map(({ service }) => service!.template!);
+      .flatMap((name) => apps.releases(name)).map(({ service }) => service.template);
     const domains = new Set(publishedDomains({ domains: [...own, ...templates].flatMap(allDomainsOf) }));
     return this.statuses().filter(({ name }) => domains.has(name!));
   }

@@ -246,8 +246,8 @@ export class Snapshots {
       const revision = apps.revisions.get(application, rollout.serving);
       const isRolling = rollout.phase === "rolling";
       for (const { id, slot, release } of desiredReplicas(revision)) {
-        const { name: service, template, sticky } = release.service!;
-        if (rollout.completedIds.includes(id) || release.service!.isGlobal) continue;
+        const { name: service, template, sticky } = release.service;
+        if (rollout.completedIds.includes(id) || release.service.isGlobal) continue;
         if (rollout.suspendedIds.includes(id)) continue;
         if (isRolling && rollout.halted.some((each) => each.id === id)) continue;
         // The failed update has taken this replica out of service, and is being rolled back. Skip the replica
@@ -255,15 +255,15 @@ export class Snapshots {
         if (rollout.phase === "failed" && rollout.drainedIds.includes(id)) {
           if (!unavailableIds(release, observe(core.replicas(application), rollout)).includes(id)) continue;
         }
-        const sharers = revision!.services.map((each) => each.service!)
-          .filter((other) => other.name !== service && shareData(template!, other.template!)).map((
+        const sharers = revision!.services.map((each) => each.service)
+          .filter((other) => other.name !== service && shareData(template, other.template)).map((
             { name },
           ) => name);
         const place = { application, service, slot };
         const replica = { ...place, slotId: slotId(place), sticky, revision: rollout.serving, sharers };
         requests.set(
           id,
-          create(VmSpawnRequestSchema, { ...template!, replica: create(ReplicaSchema, replica) }),
+          create(VmSpawnRequestSchema, { ...template, replica: create(ReplicaSchema, replica) }),
         );
       }
     }
@@ -309,7 +309,7 @@ export class Snapshots {
         );
       const revision = replica &&
         apps.revisions.get(replica.application, apps.rollout(replica.application)?.value.serving ?? "");
-      const service = revision?.services.find((each) => each.service!.name === replica!.service)?.service;
+      const service = revision?.services.find((each) => each.service.name === replica!.service)?.service;
       return {
         lacksCopies: service !== undefined && !revision!.copies && declaredCopies(service) === 0,
         name: replica ? replicaName(replica) : published.name || state.id,

@@ -138,12 +138,12 @@ export class ApplicationGrants {
     const changed = target.services.filter((each) => changesTemplate(each, baseOf(current)!.services));
     const ofNode = new Map<VmSpawnRequest, string[]>();
     for (const { service } of changed) {
-      const template = service!.template!;
+      const template = service.template;
       if (![undefined, nodeName, nodeId].includes(namedNode(template))) continue;
-      const paths = restoredPaths(service!, store.directories.get(name));
+      const paths = restoredPaths(service, store.directories.get(name));
       ofNode.set(template, await local.missing(name, { grants: nodeGrants(template), paths }));
     }
-    const missing = groupGrants(changed.map(({ service }) => service!), (template) => [
+    const missing = groupGrants(changed.map(({ service }) => service), (template) => [
       ...ofNode.get(template) ?? [],
       ...clusterGrants(template).filter((grant) => !store.directories.isGranted(name, grant)),
     ]);
@@ -220,10 +220,10 @@ function restoredPaths({ name, template }: Service, directories: AppFolders): Al
   const inProject = projectMounts(directories).filter(({ service }) => service === name).map(({ mount }) =>
     mount!.target
   );
-  const mounts = template!.mounts.filter((mount) =>
+  const mounts = template.mounts.filter((mount) =>
     !inProject.includes(mount.target) || isOfProject(mount, directories)
   );
-  return neededPaths({ ...template!, mounts })
+  return neededPaths({ ...template, mounts })
     .filter(({ path }) => !directories.volumes.some((managed) => isWithin(path, managed.path)));
 }
 
@@ -234,5 +234,5 @@ function isCoveredBy(grants: readonly Grant[], { name }: Grant): boolean {
 }
 
 function templatesOf(releases: readonly ServiceRelease[]): VmSpawnRequest[] {
-  return releases.map(({ service }) => service!.template!);
+  return releases.map(({ service }) => service.template);
 }

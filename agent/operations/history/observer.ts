@@ -136,7 +136,7 @@ export class Observer {
     );
     const services = (apps.revisions.get(name, serving)?.services ?? []).map(({ service, replicaIds }) => {
       const statuses = new Map(
-        present.get(service!.name)?.map(({ workload }) => [workload.id, workload.status]),
+        present.get(service.name)?.map(({ workload }) => [workload.id, workload.status]),
       );
       const statusOf = (id: string) => {
         if (completedIds.includes(id)) return "completed";
@@ -146,7 +146,7 @@ export class Observer {
       const wanted = new Set(replicaIds.filter((id) => !["completed", "stopped"].includes(statusOf(id))));
       const observed = (ids: Iterable<string>) => Array.from(ids, (id) => this.#replica(id, nowMs));
       return {
-        name: service!.name,
+        name: service.name,
         replicas: observed(wanted),
         others: observed(statuses.keys().filter((id) => !wanted.has(id))),
         isStopped: wanted.size === 0 && replicaIds.some((id) => statusOf(id) === "stopped"),

@@ -203,7 +203,7 @@ export class Selection {
     const empty = this.#groups.find((text) => !names.some((name) => includes(text, name)));
     if (empty === undefined) return;
     const { application, service, slot } = parseServiceName(empty) ?? { application: empty };
-    const services = new Set(this.#options.apps.releases(application).map(({ service }) => service!.name));
+    const services = new Set(this.#options.apps.releases(application).map(({ service }) => service.name));
     const reason = service !== undefined && !services.has(service)
       ? `application "${application}" has the services ${[...services].join(", ")}`
       : slot === undefined
@@ -260,7 +260,7 @@ export class Selection {
     return desiredReplicas({ services: this.#options.apps.releases(application) })
       .map(({ id, release, slot }) => ({
         id,
-        name: replicaName({ application, service: release.service!.name, slot }),
+        name: replicaName({ application, service: release.service.name, slot }),
       }))
       .filter(({ name }) => this.#matches(name));
   }

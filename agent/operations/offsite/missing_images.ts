@@ -47,10 +47,10 @@ export class MissingImages {
     releases: readonly ServiceRelease[],
   ): Promise<ServiceRelease[] | undefined> {
     const chosen = await Promise.all(releases.map(async (release) => {
-      const service = release.service!;
+      const service = release.service;
       // A disabled service does not start, so it is no reason to ask.
       if (service.isDisabled && this.#options.decision !== ImageDecision.CURRENT) return release;
-      const template = await this.ofWorkload(`${name}/${service.name}`, service.template!);
+      const template = await this.ofWorkload(`${name}/${service.name}`, service.template);
       return template && { ...release, service: { ...service, template } };
     }));
     return chosen.every((release) => release !== undefined) ? chosen : undefined;

@@ -40,7 +40,7 @@ async function recover(names: string[], decision: ImageDecision) {
     create(ServiceReleaseSchema, { service: { name, template: { imageRef: name, imageDigest: OLD } } })
   );
   const chosen = await missing.ofApplication("shop", releases);
-  return { missing, digests: chosen?.map(({ service }) => service!.template!.imageDigest) };
+  return { missing, digests: chosen?.map(({ service }) => service.template.imageDigest) };
 }
 
 Deno.test("a recovery starts a tag's current image only with consent", async () => {

@@ -245,9 +245,11 @@ export class Recovery {
         continue;
       }
       if (snapshot !== "") outcome.volumesAtMs[name] = volume.atMs;
-      else {outcome.problems.push(
+      else {
+        outcome.problems.push(
           `volume "${name}" was never backed up; "volume remove --lost" discards its data, so that an empty volume can take its place`,
-        );}
+        );
+      }
       if (present.has(id)) continue;
       const sizeBytes = snapshot === "" ? 0 : await repository.sizeOf(snapshot);
       const fill = async (dir: string, signal?: AbortSignal) => {
@@ -382,7 +384,7 @@ export class Recovery {
       if (record === undefined) return void outcome.problems.push(`application "${name}" does not exist`);
       if (rollout?.revision !== record.revision || rollout.phase === "rolling") continue;
       for (const { service } of apps.revisions.get(name, record.revision)?.services ?? []) {
-        outcome.warnings.push(...directoryWarnings(`${name}/${service!.name}`, service!.template!));
+        outcome.warnings.push(...directoryWarnings(`${name}/${service.name}`, service.template));
       }
       const { home, volumes } = apps.directories.get(name);
       if (home !== undefined || volumes.length > 0) {
@@ -391,7 +393,7 @@ export class Recovery {
         );
       }
       const hasBindMounts = apps.releases(name).some(({ service }) =>
-        pinnedDirectories(service!.template!).length > 0
+        pinnedDirectories(service.template).length > 0
       );
       if (rollout.phase === "failed" && home !== undefined && hasBindMounts) {
         return void outcome.problems.push(

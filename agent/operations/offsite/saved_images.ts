@@ -73,7 +73,7 @@ export function loadedVersions({ core, apps, schedules, imageRecords }: SavedIma
   for (const name of apps.names) {
     const serving = apps.rollout(name)?.value.serving;
     for (const { key, value } of apps.revisions.list(name)) {
-      for (const { service } of value.services) use(service!.template!, key === serving);
+      for (const { service } of value.services) use(service.template, key === serving);
     }
   }
   return [...versions.values()];

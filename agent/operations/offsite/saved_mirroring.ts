@@ -40,7 +40,7 @@ export function desiredServices({ records }: Pick<SavedCluster, "records">): Ser
   );
   return records.filter(({ key }) => desired.has(key)).flatMap(({ value }) => {
     try {
-      return decodeRevision(value).services.map(({ service }) => service!);
+      return decodeRevision(value).services.map(({ service }) => service);
     } catch {
       return []; // A damaged revision must not prevent the recovery of the volumes.
     }

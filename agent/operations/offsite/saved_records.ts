@@ -237,7 +237,7 @@ async function rollOutAgain(
     // the project directory.
     services: services.map((release) => ({
       ...release,
-      service: { ...release.service!, template: awayFromHome(release.service!.template!) },
+      service: { ...release.service, template: awayFromHome(release.service.template) },
     })),
     number: BigInt(number),
     createdAtMs: BigInt(nowMs()),
@@ -247,13 +247,11 @@ async function rollOutAgain(
   // Start the recovered application with a rollout state in which no replica is serving yet. Carry over the
   // list of completed jobs from the backup, so that they do not run again.
   const before = create(AppRolloutSchema, { revision, phase: "done", completedIds, failures });
-  const addresses = applicationAddresses(name, value.services.map(({ service }) => service!))
+  const addresses = applicationAddresses(name, value.services.map(({ service }) => service))
     .map(({ kind, value }) => `${kind}/${value}`);
-  await apps.putRecord(name, {
-    revision: key,
-    isRemoving: false,
-    removesVolumes: false,
-    byMinority: false,
-    addresses,
-  }, { ...BY_CLUSTER, revision: value, rollout: before });
+  await apps.putRecord(
+    name,
+    { revision: key, isRemoving: false, removesVolumes: false, byMinority: false, addresses },
+    { ...BY_CLUSTER, revision: value, rollout: before },
+  );
 }

@@ -26,11 +26,10 @@ type Options = Parameters<typeof recoverRecords>[1];
 
 Deno.test("a recovered service reads its copies, and still needs its written paths", async () => {
   const bind = { type: "bind", home: "n1" };
-  const mounts = [{ ...bind, target: "/conf", readOnly: true }, {
-    ...bind,
-    source: "/p/data",
-    target: "/data",
-  }];
+  const mounts = [
+    { ...bind, target: "/conf", readOnly: true },
+    { ...bind, source: "/p/data", target: "/data" },
+  ];
   const value = create(AppRevisionSchema, {
     services: [{
       service: {
@@ -55,7 +54,7 @@ Deno.test("a recovered service reads its copies, and still needs its written pat
     [create(SavedRecordSchema, { key: "app/shop", value: record })],
     { apps, records: fake<Options["records"]>({ list: () => [] }), newId: () => "b", nowMs: () => 0 },
   );
-  const template = added[0].services[0].service!.template!;
+  const template = added[0].services[0].service.template;
   assert.deepEqual([...template.mounts, ...template.files].map(({ target }) => target), ["/data", "/conf"]);
 });
 

@@ -37,7 +37,7 @@ export function buildsOf(
     ...core.list().flatMap(({ workload }) => workload.sourceRequest ?? [])
       .filter((request) => !covers(owningApplication(request))),
     ...[...store.names].filter((name) => !covers(name)).flatMap((name) => store.releases(name))
-      .flatMap(variantsOf).map(({ template }) => template!),
+      .flatMap(variantsOf).map(({ template }) => template),
     ...schedules.list().map(({ request }) => request),
   ];
   const used = new Set(

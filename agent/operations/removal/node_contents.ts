@@ -103,7 +103,7 @@ function stoppedMemberOf(
   const member = apps.otherMembers(replica, storage.registers.records).find(({ id }) =>
     isStoppedInPlace(id, observed)
   );
-  return member && replicaName({ ...replica, service: member.release.service!.name, slot: member.slot });
+  return member && replicaName({ ...replica, service: member.release.service.name, slot: member.slot });
 }
 
 /** Returns the cron schedules and the replicas that are currently not running on any node. */
@@ -117,10 +117,10 @@ function dormant(
   const replicas = [...apps.names].flatMap((application) => {
     const revision = apps.revisions.get(application, apps.rollout(application)?.value.serving ?? "");
     return desiredReplicas(revision).flatMap(({ id, slot, release: { service } }) => {
-      if (active.has(id) || service!.isGlobal) return [];
-      const place = { application, service: service!.name, slot };
+      if (active.has(id) || service.isGlobal) return [];
+      const place = { application, service: service.name, slot };
       const replica = create(ReplicaSchema, { ...place, slotId: slotId(place) });
-      return { id, name: replicaName(replica), request: { ...service!.template!, replica } };
+      return { id, name: replicaName(replica), request: { ...service.template, replica } };
     });
   });
   return [
@@ -143,7 +143,7 @@ async function loadedImages(
   const templates = [...apps.names].flatMap((name) => apps.revisions.list(name)).flatMap(({ value }) =>
     value.services
   )
-    .map(({ service }) => service!.template!);
+    .map(({ service }) => service.template);
   const versions = [...templates, ...schedules.list().map(({ request }) => request)].flatMap(imagesOf)
     .map(({ imageRef, imageDigest: digest }) => ({ name: imageRecords.get(imageRef)?.name, digest }));
   const present = new Set((await images.names()).map(({ digest }) => digest));

@@ -64,7 +64,7 @@ export class SetMoves {
         .map(({ workload }) => workload.id),
     );
     const down = otherMembers(replica).find(({ id }) => !healthy.has(id));
-    return down && replicaName({ application, service: down.release.service!.name, slot: down.slot });
+    return down && replicaName({ application, service: down.release.service.name, slot: down.slot });
   }
 
   /**

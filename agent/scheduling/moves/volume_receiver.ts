@@ -67,10 +67,10 @@ export class VolumeReceiver implements IncomingVolumes {
   async receive(request: VmSpawnRequest, options: ReceiveOptions): Promise<SourceLease | undefined> {
     const { id, from, companions, signal } = options;
     const source = this.#options.network.client(TransferService, from);
-    const { volumes } = await source.describe({ id, companionIds: idsOf(companions) }, {
-      signal,
-      timeoutMs: 0,
-    });
+    const { volumes } = await source.describe(
+      { id, companionIds: idsOf(companions) },
+      { signal, timeoutMs: 0 },
+    );
     const stopsFirst = volumes.length > 0 || this.#stopsFirst(request) ||
       await this.#hasWorker(request, options);
     if (!stopsFirst) return undefined;
@@ -129,7 +129,7 @@ export class VolumeReceiver implements IncomingVolumes {
     const names = [replica.service, ...apps.groupOf(replica).services.map(({ name }) => name)];
     const staying = homes.nodeOf(replica.application)?.replicas ?? {};
     return apps.releases(replica.application).some(({ service }) =>
-      names.includes(service!.name) && movesStopFirst(service!, Object.hasOwn(staying, service!.name))
+      names.includes(service.name) && movesStopFirst(service, Object.hasOwn(staying, service.name))
     );
   }
 

@@ -31,7 +31,7 @@ export function chooseByNetwork<N extends { id: string }>(
   const group = replica && namedNode(request) === undefined ? apps.groupOf(replica).services : [];
   const homes = owner ? [owner] : group
     .filter(({ template }) =>
-      joinedService(template!) === replica!.service && pinnedDirectories(template!).length > 0
+      joinedService(template) === replica!.service && pinnedDirectories(template).length > 0
     )
     .flatMap(({ name }) =>
       folders.uses().filter((use) => use.owner === replica!.application && use.service === name)

@@ -415,7 +415,7 @@ export class Placer {
     // Services that share volumes must run on the same node, which the first of them to start determines. So
     // if any service in this replica's group bind-mounts directories of a particular node, prefer that node.
     const group = request.replica === undefined ? [] : apps.groupOf(request.replica).services;
-    const homeNodeName = group.map(({ template }) => pinnedHome(template!)).find(Boolean);
+    const homeNodeName = group.map(({ template }) => pinnedHome(template)).find(Boolean);
     const home = allowed.filter(({ name }) => name === homeNodeName);
     const preferred = [home, ...tiers].map((tier) => tier.filter((node) => allowed.includes(node))).filter((
       tier,

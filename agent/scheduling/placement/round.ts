@@ -490,7 +490,7 @@ export function plannedGroupMembers({ replica }: VmSpawnRequest, groups: Service
   if (replica === undefined) return [];
   return groups.groupOf(replica).services.flatMap(({ name: service, template, replicas, isDisabled }) => {
     const length = isDisabled ? 0 : (replicas || 1) - Number(service === replica.service);
-    return Array.from({ length }, () => ({ ...template!, replica: { ...replica, service } }));
+    return Array.from({ length }, () => ({ ...template, replica: { ...replica, service } }));
   });
 }
 

@@ -217,7 +217,7 @@ function askedBy({ services = [], request }: Pick<Demand, "services" | "request"
   if (request !== undefined) return useOf(request);
   return sum(
     services.flatMap(({ service, replicaIds, outdated }) =>
-      replicaIds.map((id) => useOf((outdated[id] ?? service).template!))
+      replicaIds.map((id) => useOf((outdated[id] ?? service).template))
     ),
   );
 }

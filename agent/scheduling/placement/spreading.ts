@@ -181,7 +181,7 @@ export class Spreading {
       // Also spread services whose names differ only in a number (such as `etcd1` and `etcd2`) over different
       // nodes, even if they list no volumes. Their image may declare volumes, which is unknown before the
       // first start.
-      releases.flatMap(({ service, replicaIds }) => areNumbered(own.service!, service!) ? replicaIds : []),
+      releases.flatMap(({ service, replicaIds }) => areNumbered(own.service, service) ? replicaIds : []),
       otherMembers(sets, (replica) => replica.id === id).map((replica) => replica.id),
     ].map((ids) => ids.filter((other) => other !== id));
     const ids = circles.find(({ length }) => length > 0) ?? [];

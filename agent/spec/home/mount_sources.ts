@@ -50,7 +50,7 @@ export function entryFor<T extends MountKey>(place: MountKey, entries: readonly 
 
 /** Returns a service's mounts. Files that are sent with the application count as mounts of the type `content`. */
 export function mountsOf({ template }: Service): Mount[] {
-  const { mounts, files } = template!;
+  const { mounts, files } = template;
   const sent = files.filter(({ target }) => !mounts.some((each) => each.target === target));
   return [
     ...mounts,
@@ -196,7 +196,7 @@ export function sourceChanges(
 /** Returns the service with these source changes reverted, so that the mounts keep their current data. */
 export function withKeptSources(service: Service, changes: readonly SourceChange[]): Service {
   if (changes.length === 0) return service;
-  const template = service.template!;
+  const template = service.template;
   const changeAt = (target: string) => changes.find((each) => each.target === target);
   const mounts = mountsOf(service).flatMap((mount) => {
     const kept = changeAt(mount.target)?.guard.mount;

@@ -26,7 +26,7 @@ export function writtenPaths(
   { volume, foreign = [] }: { volume: string; foreign?: readonly string[] },
 ): WrittenPaths {
   const mounts = services.flatMap((service) => {
-    const { mounts, env, imageRef } = service.template!;
+    const { mounts, env, imageRef } = service.template;
     return mounts.filter(({ type, source, readOnly }) => type === "volume" && source === volume && !readOnly)
       .map(({ subpath, target }) => {
         const isDatabase = (service.replicas || 1) === 1 && isSurelyDatabase(target, { env, imageRef });

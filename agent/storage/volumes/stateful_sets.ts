@@ -37,18 +37,18 @@ export function statefulSets(
   declaresVolumes: (service: string) => boolean,
 ): SetMember[][] {
   const stateful = releases.filter(({ service }) =>
-    !service!.isGlobal && (dataOf(service!).length > 0 || declaresVolumes(service!.name))
+    !service.isGlobal && (dataOf(service).length > 0 || declaresVolumes(service.name))
   );
   const groups = groupsOf(stateful, ({ service }) => {
-    const data = dataOf(service!);
-    return data.length > 0 || service!.stopFirst ? [`service ${service!.name}`, ...data] : [];
+    const data = dataOf(service);
+    return data.length > 0 || service.stopFirst ? [`service ${service.name}`, ...data] : [];
   });
   const groupByName = new Map(
-    groups.flatMap((group) => group.members.map(({ service }) => [service!.name, group])),
+    groups.flatMap((group) => group.members.map(({ service }) => [service.name, group])),
   );
   const memberOf = ({ slot, release: { service } }: SetReplica) =>
-    groupByName.get(service!.name) ?? `${service!.name} ${slot}`;
-  return groupsOf(stateful, ({ service }) => [`service ${service!.name}`, ...imageKeys(service!)])
+    groupByName.get(service.name) ?? `${service.name} ${slot}`;
+  return groupsOf(stateful, ({ service }) => [`service ${service.name}`, ...imageKeys(service)])
     .map(({ members }) => [...Map.groupBy(members.flatMap(replicasOf), memberOf).values()])
     .filter((members) => members.length > 1);
 }
@@ -58,11 +58,11 @@ export function statefulSets(
  * form one set.
  */
 export function globalSets(releases: readonly ServiceRelease[]): SetMember[][] {
-  const global = releases.filter(({ service }) => service!.isGlobal);
+  const global = releases.filter(({ service }) => service.isGlobal);
   const nodeOf = ({ id, release }: SetReplica) => release.nodes[release.replicaIds.indexOf(id)].id;
   return groupsOf(
     global,
-    ({ service }) => [`service ${service!.name}`, ...requestedVolumes(service!.template!)],
+    ({ service }) => [`service ${service.name}`, ...requestedVolumes(service.template)],
   )
     .map(({ members }) => [...Map.groupBy(members.flatMap(replicasOf), nodeOf).values()]);
 }
@@ -94,12 +94,12 @@ export function areNumbered(a: Service, b: Service): boolean {
  * version, and its digest if known. The digest is needed because built images are named after their services.
  */
 export function imageKeys({ template }: Service): string[] {
-  const { imageRef, imageDigest } = template!;
+  const { imageRef, imageDigest } = template;
   return [imageRef.replace(/(:[^:/@]*)?(@.*)?$/, ""), imageDigest].filter((key) => key !== "");
 }
 
 function dataOf({ template }: Service): string[] {
-  return [...requestedVolumes(template!), ...writtenDirectories(template!)];
+  return [...requestedVolumes(template), ...writtenDirectories(template)];
 }
 
 function replicasOf(release: ServiceRelease): SetReplica[] {

@@ -35,7 +35,7 @@ export async function buildServices(given: readonly string[], flags: BuildOption
   const { application } = project;
   const named = selectServices(application, given).map(({ name }) => name);
   const names = flags.withDependencies ? withDependencies(application.services, named) : named;
-  const images = selectServices(application, names).map(({ template }) => template!.imageRef);
+  const images = selectServices(application, names).map(({ template }) => template.imageRef);
   const builds = project.builds.filter(({ image }) => images.includes(image));
   if (builds.length === 0) return;
   const api = connectApi(options, io);

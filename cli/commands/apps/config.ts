@@ -26,7 +26,7 @@ export async function config(given: readonly string[], options: ConfigOptions, i
   const { file, profiles } = readResolvedFile(composeInput({ ...options, userHome }, io), services);
   const list = LISTS.find((each) => options[each]);
   if (list !== undefined) {
-    const images = services.map(({ template }) => template!.imageRef);
+    const images = services.map(({ template }) => template.imageRef);
     const names = list === "images" ? images : list === "profiles" ? profiles : Object.keys(file[list] ?? {});
     await io.out(formatLines(names));
     return exitCode.ok;

@@ -77,7 +77,7 @@ function blockersOf(
   { build, plan }: DeployOptions & { plan: CopyPlan },
 ): string[] {
   const built = application.services.filter(({ template }) =>
-    build !== false && builds.some(({ image }) => image === template!.imageRef)
+    build !== false && builds.some(({ image }) => image === template.imageRef)
   );
   const paths = new Set([
     ...plan.mounts.filter(({ mount }) => mount !== undefined).map(({ path }) => path),
@@ -97,7 +97,7 @@ function blockersOf(
  */
 function printedFiles({ services }: Application): Paragraph {
   const lines = services.flatMap(({ name, template }) =>
-    template!.files.filter(({ record }) => record.startsWith("content/"))
+    template.files.filter(({ record }) => record.startsWith("content/"))
       .map(({ target }) => `! prints the content of ${printable(target, Infinity)} (${name})\n`)
   );
   return { text: lines.join(""), needsConsent: lines.length > 0, isOnce: true };

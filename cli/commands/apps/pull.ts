@@ -36,16 +36,14 @@ export async function pull(
   const action = `Cannot pull the images of "${application}"`;
   // Pulling needs consent too, because an image name can leak a variable's value to a registry.
   const reaches = project.reaches.filter(({ kind }) => kind !== "folder");
-  const consent = await reviewConsent({ ...project, reaches }, {
-    createsApplication: false,
-    options,
-    api,
-    io,
-  });
+  const consent = await reviewConsent(
+    { ...project, reaches },
+    { createsApplication: false, options, api, io },
+  );
   await grantConsent([consent], { paragraphs: [consentParagraph(consent)], options, action, io });
   using interrupt = untilInterrupted(io);
   const results = [];
-  for (const [image, users] of Map.groupBy(wanted, ({ template }) => template!.imageRef)) {
+  for (const [image, users] of Map.groupBy(wanted, ({ template }) => template.imageRef)) {
     const action = `Cannot pull image "${image}"`;
     try {
       const { status, digest } = users.every(({ pullPolicy }) => pullPolicy === "never")

@@ -166,7 +166,7 @@ function withJob(
 ): ComposeApplication {
   const application = clone(ApplicationSchema, project.application);
   const [service] = selectServices(application, [name]);
-  service.template = withFlags(service.template!, flags);
+  service.template = withFlags(service.template, flags);
   const isGiven = (target: string) => flags.mounts?.some((each) => each.target === target);
   const added = bindsOf([service]).filter(({ mount }) => isInPlace && isGiven(mount.target));
   const localMounts = [

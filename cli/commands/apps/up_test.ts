@@ -25,7 +25,7 @@ Deno.test("deploy seeds volumes from directories, and then rolls the application
         // An agent of 0.5.0 hides the services from Docker's socket without this header.
         assert.equal(requestHeader.get("hypercore-all-labels"), "1");
         const [web] = application!.services;
-        calls.push(`${dryRun ? "check" : "deploy"} ${application!.name} ${web.template!.imageRef}`);
+        calls.push(`${dryRun ? "check" : "deploy"} ${application!.name} ${web.template.imageRef}`);
         const changes = [{ service: "web", action: "create" }];
         yield await Promise.resolve({ event: { case: "plan" as const, value: { revision: 1n, changes } } });
         if (!dryRun) yield { event: { case: "outcome" as const, value: { revision: 1n } } };
@@ -51,10 +51,10 @@ Deno.test("deploy seeds volumes from directories, and then rolls the application
     });
 
   const planned = await deploy("--dry-run", "--verbose");
-  assert.deepEqual([planned.code, planned.out], [
-    0,
-    "  ./pages  web  rw  15 B  copied into a volume on the first deploy; not mirrored\n+ web  create\n",
-  ]);
+  assert.deepEqual(
+    [planned.code, planned.out],
+    [0, "  ./pages  web  rw  15 B  copied into a volume on the first deploy; not mirrored\n+ web  create\n"],
+  );
   assert.deepEqual(calls.splice(0), ["check shop nginx:1"]);
 
   const deployed = await deploy("--json");

@@ -128,7 +128,7 @@ class Site extends Scene {
           name,
           status: problems.at(0)?.status ?? "running",
           services: releases.map((release) => ({
-            name: release.service!.name,
+            name: release.service.name,
             replicas: 1,
             ready: 1 - unavailableIds(release, observed).length,
             workloadIds: release.replicaIds,

@@ -10,7 +10,7 @@ const fileOf = (line: string, rest = "") => `services:\n  web:\n    image: x\n  
 async function read(line: string, rest?: string) {
   const { application, noteTexts: notes } = await readFiles({ "compose.yaml": fileOf(line, rest) });
   const own = notes.filter((note) => note.startsWith("compose.yaml:4:"));
-  return { template: application.services[0].template!, note: own.join("\n") };
+  return { template: application.services[0].template, note: own.join("\n") };
 }
 
 async function check(rows: [line: string, fields: Partial<VmSpawnRequest>, note?: RegExp][]) {
@@ -75,7 +75,7 @@ Deno.test("network_mode can name a network, which then needs consent", async () 
   const text = fileOf("network_mode: Proxy", '  helper: {image: x, network_mode: "service:web"}');
   const { application: { services }, reaches } = await readFiles({ "compose.yaml": text });
   assert.deepEqual(
-    services.map(({ template }) => [template!.networkMode, template!.networks]),
+    services.map(({ template }) => [template.networkMode, template.networks]),
     [["", ["proxy"]], ["service:web", []]],
   );
   assert.ok(reaches.some(({ kind, name }) => kind === "network" && name === "proxy"));
@@ -95,7 +95,7 @@ Deno.test("an internet-only service keeps its ports, and others can join its net
   );
   const { application: { services } } = await readFiles({ "compose.yaml": text });
   assert.deepEqual(
-    services.map(({ template }) => [template!.networkMode, template!.networks, template!.publish.length]),
+    services.map(({ template }) => [template.networkMode, template.networks, template.publish.length]),
     [["internet-only", [], 1], ["service:web", [], 0]],
   );
 });

@@ -19,6 +19,6 @@ export function addDockerNames({ project, section, service }: ServiceDraft, key:
   for (const [key, definition] of entriesOf(entryOf(project.model, "networks"))) {
     const name = definedName(isNull(definition) ? undefined : definition, { key, application: project.name });
     const own = normalizedNetworkName(name);
-    if (own !== name && service.template!.networks.includes(own)) labels[DOCKER_NAMES.network + own] = name;
+    if (own !== name && service.template.networks.includes(own)) labels[DOCKER_NAMES.network + own] = name;
   }
 }

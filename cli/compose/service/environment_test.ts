@@ -6,6 +6,6 @@ Deno.test("a variable's name may have spaces, unless it is a mistyped assignment
   const { application, noteTexts } = await readFiles({
     "compose.yaml": JSON.stringify({ services: { web: { image: "x", environment } } }),
   });
-  assert.deepEqual(application.services[0].template!.env, ["Log__My Category=debug"]);
+  assert.deepEqual(application.services[0].template.env, ["Log__My Category=debug"]);
   assert.match(noteTexts.join("\n"), /the variable is left out/);
 });

@@ -149,15 +149,15 @@ function settleUsers({ section, project: { notes }, template }: ServiceDraft): v
 export function linkNetworks(services: readonly ReadService[]): void {
   for (const { key, service: owner } of services) {
     const joining = services.map(({ service }) => service).filter(({ template }) =>
-      template!.networkMode === `service:${key}`
+      template.networkMode === `service:${key}`
     );
     if (joining.length === 0) continue;
-    const templates = [owner, ...joining].map(({ template }) => template!);
+    const templates = [owner, ...joining].map(({ template }) => template);
     const constraints = new Set(templates.flatMap((template) => template.constraints));
     for (const template of templates) template.constraints = [...constraints];
     for (const { template, dependsOn } of joining) {
-      template!.networkMode = `service:${owner.name}`;
-      if (hasHostUsers(owner.template!)) template!.userns = "host";
+      template.networkMode = `service:${owner.name}`;
+      if (hasHostUsers(owner.template)) template.userns = "host";
       if (dependsOn.every(({ service }) => service !== key)) {
         dependsOn.push(create(DependencySchema, { service: key, condition: "started" }));
       }

@@ -10,13 +10,12 @@ services:
   helper: {image: x, network_mode: "service:app"}
 `,
   });
-  assert.deepEqual(vpn.template!.constraints, ["node.name=n2"]);
+  assert.deepEqual(vpn.template.constraints, ["node.name=n2"]);
   for (const { template, dependsOn } of others) {
-    assert.deepEqual([template!.networkMode, template!.userns, dependsOn[0].service], [
-      "service:my-vpn",
-      "host",
-      "my-vpn",
-    ]);
+    assert.deepEqual(
+      [template.networkMode, template.userns, dependsOn[0].service],
+      ["service:my-vpn", "host", "my-vpn"],
+    );
   }
 });
 
@@ -27,7 +26,7 @@ services:
   agent: {image: x, network_mode: host, ports: ["91:91"], sysctls: [net.ipv4.ip_forward=1, kernel.shmmax=9], deploy: {mode: global}}
 `,
   });
-  assert.deepEqual([isGlobal, template!.publish, template!.sysctls], [true, [], { "kernel.shmmax": "9" }]);
+  assert.deepEqual([isGlobal, template.publish, template.sysctls], [true, [], { "kernel.shmmax": "9" }]);
   assert.match(notes.join(), /ports: it has no effect.*ip_forward.*would affect the whole node/);
 });
 
@@ -53,7 +52,7 @@ Deno.test("modules and the clock are left to the node, unless a service has more
     const { application, noteTexts: notes } = await readFiles({
       "compose.yaml": `services: {vpn: {image: x, ${keys}}}`,
     });
-    const { capAdd, mounts } = application.services[0].template!;
+    const { capAdd, mounts } = application.services[0].template;
     return { kept: [capAdd.length, mounts.length], capAdd, notes: notes.join("\n") };
   };
   const { kept, capAdd, notes } = await read("devices: [/dev/net/tun]");

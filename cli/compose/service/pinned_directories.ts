@@ -80,10 +80,8 @@ export function completeDirectories({ section, project, template }: ServiceDraft
  * then run on the same node as the writing one, and see its files.
  */
 export function pinReaders(services: readonly Service[]): void {
-  const written = services.flatMap(({ template }) =>
-    template!.onePerNode ? [] : writtenDirectories(template!)
-  );
-  for (const mount of services.flatMap(({ template }) => template!.mounts)) {
+  const written = services.flatMap(({ template }) => template.onePerNode ? [] : writtenDirectories(template));
+  for (const mount of services.flatMap(({ template }) => template.mounts)) {
     if (mount.type === "bind" && mount.readOnly && commonDirectory([mount.source], written) !== undefined) {
       mount.pinned ??= true;
     }

@@ -180,9 +180,9 @@ export function withdrawUrlNote(section: Value, notes: Notes): void {
  * Throws if two services reserve the same port, or if a service needs a reserved port for its domains.
  */
 export function settlePorts(services: readonly ReadService[], notes: Notes): void {
-  const ownerOf = (ports: HostPorts) => services.find(({ service }) => owns(service.template!, ports));
+  const ownerOf = (ports: HostPorts) => services.find(({ service }) => owns(service.template, ports));
   for (const each of services) {
-    for (const ports of ownedPorts(each.service.template!).map(hostPortsOf)) {
+    for (const ports of ownedPorts(each.service.template).map(hostPortsOf)) {
       const other = ownerOf(ports)!;
       if (other === each) continue;
       throw invalid(
@@ -193,7 +193,7 @@ export function settlePorts(services: readonly ReadService[], notes: Notes): voi
     notePorts(each, notes);
   }
   for (const each of services) {
-    const { ports, ownPorts, domains } = each.service.template!;
+    const { ports, ownPorts, domains } = each.service.template;
     for (const port of URL_PORTS.filter((port) => port in ports && !ownPorts.includes(port))) {
       const owner = ownerOf(tcpPort(port));
       if (owner === undefined) continue;
@@ -214,7 +214,7 @@ export function settlePorts(services: readonly ReadService[], notes: Notes): voi
 
 /** Adds notes about features that a service's port settings prevent, such as domains or sticky sessions. */
 function notePorts(read: ReadService, notes: Notes): void {
-  const template = read.service.template!;
+  const template = read.service.template;
   if (ownsUrlPort(template)) {
     notes.detail(
       portsOf(read),

@@ -8,7 +8,7 @@ const VOLUMES =
 
 async function read(keys: string) {
   const project = await readFiles({ "compose.yaml": `services: {web: {image: x, ${keys}}}\n${VOLUMES}` });
-  return { ...project, template: project.application.services[0].template! };
+  return { ...project, template: project.application.services[0].template };
 }
 
 Deno.test("a share's address names the server that the kernel connects to", () => {

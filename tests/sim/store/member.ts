@@ -194,11 +194,11 @@ export class StoreMember {
   async update(name: string, { imageRef, data }: { imageRef: string; data: Uint8Array }): Promise<string[]> {
     const { apps, options: { nowMs } } = this, record = apps.record(name)!;
     const before = this.#desired.get(name) ?? apps.revisions.get(name, record.revision)!;
-    const [first, ...others] = before.services, template = first.service!.template!;
+    const [first, ...others] = before.services, template = first.service.template;
     const content = create(ContentSchema, { digest: newId().padEnd(32, "0"), data });
     const file = { ...template.files.at(-1)!, record: `content/${name}/${content.digest}` };
     const service = {
-      ...first.service!,
+      ...first.service,
       template: { ...template, imageRef, files: template.files.with(-1, file) },
     };
     const services = [{ ...first, service, replicaIds: first.replicaIds.map(newId) }, ...others];
@@ -209,11 +209,11 @@ export class StoreMember {
     });
     await apps.revisions.add(name, revision, [content]);
     await apps.putRecord(name, { ...record, revision: revision.key }, BY_CLUSTER);
-    const pulled = pulledVersion({ imageRef, digest: template.imageDigest }, {
-      nowMs: nowMs(),
-      isPending: false,
-    });
-    const tags = services.map(({ service }) => service!.template!.imageRef);
+    const pulled = pulledVersion(
+      { imageRef, digest: template.imageDigest },
+      { nowMs: nowMs(), isPending: false },
+    );
+    const tags = services.map(({ service }) => service.template.imageRef);
     await new ImageVersionRecords(this.records).put(name, [pulled], tags);
     this.#desired.set(name, value);
     await this.rollOut(name);
@@ -229,7 +229,7 @@ export class StoreMember {
     const served = {
       serving: revision,
       servingIds: services.flatMap(({ replicaIds }) => replicaIds),
-      servingServices: services.map(({ service }) => service!.name),
+      servingServices: services.map(({ service }) => service.name),
     };
     for (const fields of [{ phase: "rolling" }, { phase: "done", ...served }]) {
       const before = apps.rollout(name)?.value;

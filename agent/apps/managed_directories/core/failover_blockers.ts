@@ -32,8 +32,8 @@ export function mirroredProject(
   const whole = volumes.find(({ path }) => path === home?.folder);
   if (whole === undefined) return undefined;
   const active = services.filter(({ isDisabled }) => !isDisabled);
-  const { members } = groupWith([whole.volume], active, ({ template }) => requestedVolumes(template!));
-  const isMirrored = members.some(({ template }) => template!.volumeCopies > 1);
+  const { members } = groupWith([whole.volume], active, ({ template }) => requestedVolumes(template));
+  const isMirrored = members.some(({ template }) => template.volumeCopies > 1);
   return isMirrored ? { folder: whole.path, volume: whole.volume, services: members } : undefined;
 }
 
@@ -45,11 +45,11 @@ export function failoverProblem(
   { folder, volume, services }: ManagedProject,
   { isNew }: { isNew: boolean },
 ): string | undefined {
-  const pinned = services.find(({ template }) => pinnedDirectories(template!).length > 0);
+  const pinned = services.find(({ template }) => pinnedDirectories(template).length > 0);
   if (pinned === undefined) return undefined;
   const { name, template } = pinned;
-  const [need] = pinnedDirectories(template!);
-  const flags = template!.mounts.filter(({ source }) => source === volume)
+  const [need] = pinnedDirectories(template);
+  const flags = template.mounts.filter(({ source }) => source === volume)
     .map(({ subpath }) => commandLine`--exclude-folder ${posix.join(folder, subpath)}`);
   const remedy =
     "move that into the project, make its directory a managed directory with --include-folder, " +
@@ -62,9 +62,9 @@ export function failoverProblem(
 
 /** Returns the allowlist entries, without `app:NAME:`, that a service needs on every node that runs it. */
 export function needsOfNode({ template }: Service): string[] {
-  const paths = template!.mounts.filter(({ source }) => unpinnedPaths(template!).includes(source))
+  const paths = template.mounts.filter(({ source }) => unpinnedPaths(template).includes(source))
     .map(({ source, readOnly }) => pathEntry({ path: source, access: readOnly ? "ro" : "rw" }));
-  return [...nodeGrants(template!), ...paths];
+  return [...nodeGrants(template), ...paths];
 }
 
 /**
@@ -84,17 +84,15 @@ export function failoverWarning(
   const needs = needsOfNode(service);
   // Other rejections, such as a lack of capacity, are temporary, and `hypercore check` reports them.
   const isUnmet = verdicts.every((each) => each?.lacksHostAccess);
-  if (verdicts.length === 0 || !(template!.homeTie || isUnmet)) return undefined;
+  if (verdicts.length === 0 || !(template.homeTie || isUnmet)) return undefined;
   const { members } = groupWith(
-    requestedVolumes(template!),
+    requestedVolumes(template),
     services,
-    (each) => requestedVolumes(each.template!),
+    (each) => requestedVolumes(each.template),
   );
   const blocked = [...new Set([name, ...members.map((each) => each.name)])].join(", ");
-  if (template!.homeTie) {
-    return `${blocked} cannot fail over, because ${name} stays on ${template!.homeTie.node}: ${
-      template!.homeTie.reason
-    }`;
+  if (template.homeTie) {
+    return `${blocked} cannot fail over, because ${name} stays on ${template.homeTie.node}: ${template.homeTie.reason}`;
   }
   return `${blocked} cannot fail over until another node provides what ${name} needs; run this on that node: ` +
     allowCommand(...needs.map((need) => entryFor(application, need)));

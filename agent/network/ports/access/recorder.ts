@@ -59,7 +59,7 @@ export class PortAccessRecorder {
     await Promise.all(deployed.services.map(({ name, template }) => {
       const replicas = core.replicas(application)
         .filter(({ workload }) => workload.sourceRequest!.replica!.service === name);
-      return this.#recordService(template!, { ...deployed, application, replicas });
+      return this.#recordService(template, { ...deployed, application, replicas });
     }));
   }
 

@@ -12,7 +12,7 @@ export function movesStopFirst(
   { replicas = 1, stopFirst, template }: Service,
   staysAtHome: boolean,
 ): boolean {
-  const hasPorts = Object.keys(template!.ports).length + template!.publish.length > 0;
-  if (exclusiveShares(template!).length > 0) return true;
+  const hasPorts = Object.keys(template.ports).length + template.publish.length > 0;
+  if (exclusiveShares(template).length > 0) return true;
   return replicas <= 1 && (stopFirst || (staysAtHome && !hasPorts));
 }

@@ -60,9 +60,9 @@ export function grantsParagraph(
     );
   }
   const needs = deployedServices(mounting).map(({ name, template }) => {
-    const paths = allowances.filter(({ source }) => unpinnedPaths(template!).includes(source));
-    const isNew = paths.length > 0 || grants.some((each) => nodeGrants(template!).includes(each.name));
-    return { name, entries: isNew ? [...nodeGrants(template!), ...paths.map(({ entry }) => entry)] : [] };
+    const paths = allowances.filter(({ source }) => unpinnedPaths(template).includes(source));
+    const isNew = paths.length > 0 || grants.some((each) => nodeGrants(template).includes(each.name));
+    return { name, entries: isNew ? [...nodeGrants(template), ...paths.map(({ entry }) => entry)] : [] };
   }).filter(({ entries }) => entries.length > 0);
   if (needs.length > 0 && !known.isOnlyNode) {
     const entries = needs.flatMap(({ entries }) => entries.map((entry) => entryFor(application.name, entry)));

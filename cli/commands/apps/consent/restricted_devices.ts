@@ -14,10 +14,10 @@ export function openRestrictedDevices(mounting: Mounting): void {
   if (!isRootOnNode(mounting)) return;
   const { project } = mounting;
   for (const { name, template } of project.application.services) {
-    if (hasHostUsers(template!) || hasPlacement(template!)) continue;
-    const device = template!.devices.map((each) => each.split(":")[0]).find(isRestricted);
+    if (hasHostUsers(template) || hasPlacement(template)) continue;
+    const device = template.devices.map((each) => each.split(":")[0]).find(isRestricted);
     if (device === undefined) continue;
-    template!.userns = "host";
+    template.userns = "host";
     const text =
       `only root can open ${printable(device)} on this node, so ${name} runs without a user namespace, ` +
       "and its root is root on the node; to avoid that, give the device mode 666";

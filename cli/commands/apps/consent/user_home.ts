@@ -163,7 +163,7 @@ function homesAround(paths: readonly string[], { io }: ProjectSource): string[] 
 
 function bindSources(reading: Reading): string[] {
   if (reading instanceof UsageError) return [];
-  return reading.application.services.flatMap(({ template }) => template!.mounts)
+  return reading.application.services.flatMap(({ template }) => template.mounts)
     .filter(({ type }) => type === "bind").map(({ source }) => realPath(source));
 }
 

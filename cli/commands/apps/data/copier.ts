@@ -52,11 +52,11 @@ export async function planTransfers(
   return directories.map((directory) => {
     const { volume, slot } = directory;
     const volumesOf = (each: Service) => [
-      ...requestedVolumes(each.template!),
+      ...requestedVolumes(each.template),
       ...each.name === slot?.service.name ? [volume] : [],
     ];
     const { members, volumes } = groupWith([volume], application.services, volumesOf);
-    const templates = members.map(({ template }) => template!);
+    const templates = members.map(({ template }) => template);
     const copies = Math.max(...members.map((service) => copiesOf(service, wanted)));
     const to = volumeNodes[slot?.id ?? volume] ?? nodeName;
     const settings = {
@@ -156,10 +156,7 @@ export class Copier implements Disposable {
       await io.err(formatLines([`copying all of ${label}`]));
       using source = openPath({ realPath: path });
       const archive = packFiles(source.descriptor ?? path, interrupt.signal);
-      await importVolume({ name: volume, node: to, archive }, {
-        api,
-        interrupt,
-      });
+      await importVolume({ name: volume, node: to, archive }, { api, interrupt });
     }
   }
 

@@ -45,7 +45,7 @@ export async function volumesToBackUp(planned: Planned): Promise<string[]> {
     application.services.filter(({ name }) =>
       planned.services.length === 0 || planned.services.includes(name)
     )
-      .filter(({ template, isDisabled }) => !isDisabled && requestedVolumes(template!).includes(volume))
+      .filter(({ template, isDisabled }) => !isDisabled && requestedVolumes(template).includes(volume))
       .map((service) => ({ service, volume }))
   );
   const all = [...managed, ...migration?.volumes ?? []];

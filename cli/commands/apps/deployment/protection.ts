@@ -41,7 +41,7 @@ export async function protectionOf(
 
 /** Returns the number of copies that a service's volumes get; 1 if they are not mirrored. */
 export function copiesOf(service: Service, wanted: Protection): number {
-  return (service.declaredCopies ?? service.template!.volumeCopies) || wanted.copies || 1;
+  return (service.declaredCopies ?? service.template.volumeCopies) || wanted.copies || 1;
 }
 
 /** Returns the `min_copies` that a service requests for its volumes; 0 if it requests none. */
@@ -51,7 +51,7 @@ export function minCopiesOf(service: Service, wanted: Protection): number {
 
 /** Whether a service's data is mirrored or backed up. */
 export function isProtected(service: Service, wanted: Protection): boolean {
-  return copiesOf(service, wanted) > 1 || wanted.hasBackup || service.template!.backup !== undefined;
+  return copiesOf(service, wanted) > 1 || wanted.hasBackup || service.template.backup !== undefined;
 }
 
 /** Whether a service's data is backed up, but not mirrored. */

@@ -18,7 +18,7 @@ import { isOfApplication, labelOf, serviceOf } from "./project.ts";
 export async function confirmFormerVersions(deployment: Deployment): Promise<void> {
   const { project: { application }, known, options, api, io } = deployment;
   if (!known.folders?.hadRealPaths || options.fromDocker === false) return;
-  const imageRefs = application.services.map(({ template }) => template!.imageRef);
+  const imageRefs = application.services.map(({ template }) => template.imageRef);
   const engine = DockerEngine.find(io)!;
   // Look up the images that `hypercore build` has left in Docker. They are about to be deployed, so they must
   // not trigger the warning that Docker has a different version.

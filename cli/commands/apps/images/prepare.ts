@@ -103,7 +103,7 @@ export async function build(
       const { pushImage } = await import("../../images/send_images.ts");
       const [image] = await pushImage(each.image, { api, interrupt, io });
       for (const { template } of application.services) {
-        if (template!.imageRef === each.image) template!.imageDigest = image.digest;
+        if (template.imageRef === each.image) template.imageDigest = image.digest;
       }
     }
   } catch (error) {

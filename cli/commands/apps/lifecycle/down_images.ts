@@ -29,9 +29,7 @@ export async function downWithImages(
   const { file } = readResolvedFile(composeInput({ ...options, userHome }, io), services);
   const names = Object.entries(file.services)
     .filter(([, { image }]) => options.rmi === "all" || !image).map(([key]) => serviceNameOf(key));
-  const images = services.filter(({ name }) => names.includes(name)).map(({ template }) =>
-    template!.imageRef
-  );
+  const images = services.filter(({ name }) => names.includes(name)).map(({ template }) => template.imageRef);
   const code = await down(given, options, io);
   if (code !== exitCode.ok) return code;
   const api = connectApi(options, io);

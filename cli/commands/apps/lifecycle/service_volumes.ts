@@ -39,7 +39,7 @@ export async function deleteProjectVolumes(
   const mounting = services.map(({ name, template }) => ({
     application,
     service: name,
-    mounts: template!.mounts,
+    mounts: template.mounts,
   }));
   const external = services.flatMap(({ externalVolumes }) => externalVolumes);
   const named = mounting.flatMap(({ mounts }) => mounts).map(({ source }) => source)

@@ -239,7 +239,7 @@ async function addCopy(row: PathRow, application: Application): Promise<boolean>
   if (bytes > MAX_CONTENTS_BYTES || application.contents.length >= MAX_CONTENTS) return false;
   const contents = new Contents(application.name);
   for (const { service, mount } of bindsIn(row, application)) {
-    service.template!.files.push(contents.add(content.data, { ...content, path: mount.target }));
+    service.template.files.push(contents.add(content.data, { ...content, path: mount.target }));
   }
   const isNew = (digest: string) => !application.contents.some((each) => each.digest === digest);
   application.contents.push(...contents.all.filter(({ digest }) => isNew(digest)));

@@ -14,7 +14,7 @@ export interface Bind {
 /** Returns the bind mounts of the services, except for the public paths that every node provides. */
 export function bindsOf(services: readonly Service[]): Bind[] {
   return services.flatMap((service) =>
-    service.template!.mounts.filter(({ type, source }) => type === "bind" && !isPublicPath(source))
+    service.template.mounts.filter(({ type, source }) => type === "bind" && !isPublicPath(source))
       .map((mount) => ({ service, mount, path: posix.resolve("/", mount.source) }))
   );
 }

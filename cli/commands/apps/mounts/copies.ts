@@ -108,7 +108,7 @@ export function useCopies(project: ComposeApplication, plan: CopyPlan): void {
   const { application } = project;
   for (const service of application.services) service.template = withCopiedMounts(service, plan).template;
   application.contents = plan.contents;
-  shareCopies(application.services.map(({ template }) => template!));
+  shareCopies(application.services.map(({ template }) => template));
   project.notes = [...project.notes, ...plan.mounts.flatMap(({ note }) => note ?? [])];
 }
 
@@ -149,7 +149,7 @@ export function accessesOfCopies(
  */
 export function readSeededFilesAgain(application: Application, plan: CopyPlan): void {
   const files = application.services.flatMap(({ name: service, template }) =>
-    template!.files.map((file) => ({ file, copy: entryFor({ service, target: file.target }, plan.mounts) }))
+    template.files.map((file) => ({ file, copy: entryFor({ service, target: file.target }, plan.mounts) }))
   );
   const unchanged = application.contents.filter(({ digest }) =>
     files.some(({ file, copy }) => !copy?.mount && file.record.endsWith(digest))
@@ -167,7 +167,7 @@ export function readSeededFilesAgain(application: Application, plan: CopyPlan): 
 
 /** Returns the service with its bind mounts replaced by the planned copies. */
 function withCopiedMounts(service: Service, plan: CopyPlan): Service {
-  const template = service.template!;
+  const template = service.template;
   const own = plan.mounts.filter((each) => each.service === service.name);
   const mounts = template.mounts.flatMap((bind) => {
     const { target, readOnly } = bind;
@@ -185,7 +185,7 @@ async function copyOf({ row, mount }: { row: PathRow; mount: PathMount }, planni
   const service = project.application.services.find(({ name }) => name === mount.service)!;
   if (!["file", "folder", "absent"].includes(type)) throw new Error("it is neither a file nor a directory");
   if (
-    type === "absent" && !service.template!.mounts.find(({ target }) => target === mount.target)!.createSource
+    type === "absent" && !service.template.mounts.find(({ target }) => target === mount.target)!.createSource
   ) {
     throw new Error("it does not exist, and create_host_path is false");
   }

@@ -40,7 +40,7 @@ export function pathMountsOf({ project, known }: Pick<Mounting, "project" | "kno
     isReadOnly: mount.readOnly,
     isOfProject: entryFor({ service: service.name, target: mount.target }, project.localMounts) !== undefined,
     nodes: nodesOf(asDeclared(service), known),
-    takesOnlyCopies: takesOnlyCopies(service.template!),
+    takesOnlyCopies: takesOnlyCopies(service.template),
     isReplicated: service.isGlobal || (asDeclared(service).replicas ?? 1) > 1,
   }));
 }
@@ -77,7 +77,7 @@ export function pathFactsOf(mounts: readonly PathMount[], mounting: Mounting): M
  * or has so far used the path only on other nodes.
  */
 export function mayBeHere({ service, path }: Bind, known: Mounting["known"]): boolean {
-  const named = namedNode(service.template!);
+  const named = namedNode(service.template);
   if (named !== undefined) return [known.node, known.nodeId].includes(named);
   const used = known.homes.filter(({ paths }) => commonDirectory(paths, [path]) !== undefined);
   return service.isGlobal || used.length === 0 || used.some(({ node }) => node === known.node);
@@ -96,17 +96,17 @@ function isOnlyHere(bind: Bind, mounting: Mounting): boolean {
   // Do not tie a read-only path to this node if `hypercore node allow` has opened its directory to all
   // workloads. Such a path may exist on several nodes.
   if (!isPinned(mount) && rootAccess(mounting)!.isOpenToAll({ path: real, access: "ro" })) return false;
-  if (belongsToNode(path) || mount.pinned === false || service.isGlobal || template!.onePerNode) return false;
-  return mayBeHere(bind, known) && (namedNode(template!) !== undefined || !hasPlacement(service.template!));
+  if (belongsToNode(path) || mount.pinned === false || service.isGlobal || template.onePerNode) return false;
+  return mayBeHere(bind, known) && (namedNode(template) !== undefined || !hasPlacement(service.template));
 }
 
 function nodesOf(service: Service, { node, nodeId }: Mounting["known"]): PathMount["nodes"] {
-  const named = namedNode(service.template!);
+  const named = namedNode(service.template);
   if (named !== undefined) return [node, nodeId].includes(named) ? "any" : "other";
   if (service.isGlobal) return "each";
   const { replicas = 1 } = service;
-  if (replicas > 1 && service.template!.onePerNode) return "other";
-  return replicas > 1 || hasPlacement(service.template!) ? "several" : "any";
+  if (replicas > 1 && service.template.onePerNode) return "other";
+  return replicas > 1 || hasPlacement(service.template) ? "several" : "any";
 }
 
 /**

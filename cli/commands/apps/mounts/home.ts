@@ -64,7 +64,7 @@ export function mountedPaths({ project: { application }, known, services }: AtHo
   const volumes = [application.folders, known.folders].flatMap((directories) => directories?.volumes ?? []);
   return application.services.filter(({ name }) => services.length === 0 || services.includes(name))
     .flatMap(({ name: service, template }) =>
-      template!.mounts.flatMap((mount) => {
+      template.mounts.flatMap((mount) => {
         const path = hostPathOf(mount, { volumes });
         return path === undefined ? [] : { service, target: mount.target, path, isReadOnly: mount.readOnly };
       })

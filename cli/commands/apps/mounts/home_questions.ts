@@ -55,6 +55,6 @@ export async function confirmOlderJob(service: string, job: Mounting): Promise<v
 function staleImages({ project: { application }, known }: Pick<Mounting, "project" | "known">) {
   return (known.folders?.updatedImages ?? []).filter(({ service, deployed, present }) =>
     deployed !== present &&
-    application.services.some(({ name, template }) => name === service && template!.imageRef === deployed)
+    application.services.some(({ name, template }) => name === service && template.imageRef === deployed)
   );
 }

@@ -27,7 +27,7 @@ export function dropUnsupportedFields({ application }: ComposeApplication, known
   if (application.project !== undefined) application.project.isMissingInside = {};
   for (const service of application.services) {
     service.startFirst = false;
-    service.template!.discardsOutput = false;
+    service.template.discardsOutput = false;
   }
 }
 

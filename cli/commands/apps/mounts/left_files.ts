@@ -25,7 +25,7 @@ export function leftFilesProblem(
   const managed = [...folders?.volumes ?? [], ...shared.filter((each) => each.node === node)];
   const lacking = (folders?.rootMounts ?? []).flatMap(({ service, mount: former, leftAt }) => {
     const name = mountName({ service, target: former!.target });
-    const mount = project.application.services.find((each) => each.name === service)?.template?.mounts
+    const mount = project.application.services.find((each) => each.name === service)?.template.mounts
       .find(({ type, target }) => type === "bind" && target === former!.target);
     if (leftAt === "" || mount === undefined || switched.includes(name)) return [];
     const path = realPath(mount.source);

@@ -23,7 +23,7 @@ export async function rejectVolumesLeftInDocker(
 ): Promise<void> {
   const migration = known.folders?.dockerMigration;
   if (migration === undefined || migration.isPurged || options.fromDocker !== undefined) return;
-  const mounted = services.flatMap(({ template }) => requestedVolumes(template!));
+  const mounted = services.flatMap(({ template }) => requestedVolumes(template));
   const left = Object.entries(migration.leftVolumes).filter(([name]) => mounted.includes(name));
   if (left.length === 0) return;
   const { volumes } = await api.client(VolumeService).list({}).catch(api.failure(action));

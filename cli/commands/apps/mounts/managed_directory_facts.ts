@@ -124,7 +124,7 @@ function needyNeighbor(directory: string, { project, known }: Deployment): strin
   const users = bindsOf(project.application.services).filter(({ path }) =>
     isWithin(realPath(path), directory)
   );
-  const needy = users.filter(({ service }) => nodeGrants(service.template!).length > 0);
+  const needy = users.filter(({ service }) => nodeGrants(service.template).length > 0);
   return known.isOnlyNode || needy.length === users.length ? undefined : needy.at(0)?.service.name;
 }
 

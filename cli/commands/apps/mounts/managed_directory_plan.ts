@@ -93,7 +93,7 @@ export function applyManagedDirectoryPlan(
   for (const service of application.services) {
     service.template = withDirectoryVolumes(service, [...known.folders?.volumes ?? [], ...volumes]).template;
   }
-  shareCopies(application.services.map(({ template }) => template!));
+  shareCopies(application.services.map(({ template }) => template));
   if (volumes.length === 0 && isDeepStrictEqual(excluded, known.folders?.excluded ?? [])) return;
   application.folders = create(AppFoldersSchema, { volumes, excluded: [...excluded] });
   for (const { path, volume } of folders) {

@@ -146,11 +146,11 @@ function protectionOfRow(
   if (kind === "real" || kind === "sent") return { copies: 1, isBackedUp: false };
   const { services } = mounting.project.application;
   const users = services.filter(({ name }) => mounts.some(({ service }) => service === name));
-  const volumes = users.flatMap(({ template }) => requestedVolumes(template!));
-  const { members } = groupWith(volumes, services, ({ template }) => requestedVolumes(template!));
+  const volumes = users.flatMap(({ template }) => requestedVolumes(template));
+  const { members } = groupWith(volumes, services, ({ template }) => requestedVolumes(template));
   return {
     copies: Math.max(1, ...members.map((each) => copiesOf(each, wanted))),
-    isBackedUp: wanted.hasBackup || members.some(({ template }) => template!.backup !== undefined),
+    isBackedUp: wanted.hasBackup || members.some(({ template }) => template.backup !== undefined),
   };
 }
 

@@ -54,7 +54,7 @@ export async function planReplacedMounts(
   if (!known.isDeployed || application.merge?.keepsExisting) return { services: [] };
   const volumes = [application.folders, known.folders].flatMap((directories) => directories?.volumes ?? []);
   const planned = application.services.filter(({ name }) => services.length === 0 || services.includes(name))
-    .flatMap(({ name, template }) => template!.mounts.map((mount) => ({ service: name, mount })))
+    .flatMap(({ name, template }) => template.mounts.map((mount) => ({ service: name, mount })))
     .filter(({ mount }) => canBeReplaced(mount));
   const replicas = await inspectReplicas(application.name, {
     ...deployment,

@@ -92,7 +92,7 @@ export async function seedPaths(
   if (paths.length === 0) return;
   const { importVolume } = await import("../../volumes/import.ts");
   const nodes = await nodesOfVolumes(api);
-  const templates = application.services.map(({ template }) => template!);
+  const templates = application.services.map(({ template }) => template);
   for (const each of paths) {
     const { volume, path, label } = each;
     await io.err(formatLines([`creating volume ${volume} from ${label}`]));

@@ -27,7 +27,7 @@ export function useSharedDirectories(
 ): Sharing[] {
   return bindsOf(services).flatMap((bind) => {
     const folder = known.shared.find((each) => isMeant(each, { bind, known }));
-    const template = bind.service.template!;
+    const template = bind.service.template;
     if (folder === undefined) return [];
     bind.mount.pinned = true;
     // Constrain the service to the node that has the other application's managed directory, unless the
@@ -59,8 +59,8 @@ function isMeant(
   { bind: { service, path }, known }: { bind: Bind; known: Known },
 ): boolean {
   if (isSystemPath(path) || !overlaps(path, directory.path)) return false;
-  if (service.isGlobal || service.template!.onePerNode) return false;
-  const named = namedNode(service.template!);
+  if (service.isGlobal || service.template.onePerNode) return false;
+  const named = namedNode(service.template);
   if (named !== undefined) return named === directory.node;
   const used = known.homes.filter(({ paths }) => paths.includes(path)).map(({ node }) => node);
   // Whether the service already mounts this path from inside the other application's managed directory. If

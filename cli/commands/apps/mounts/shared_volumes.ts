@@ -56,7 +56,7 @@ export async function planSharedVolumes(deployment: Deployment): Promise<{ path:
 /** Returns this application's mounts of shared volumes that belong to other applications. */
 export function mountsOfOthers({ project, known }: Sharer) {
   return project.application.services.flatMap((service) =>
-    service.template!.mounts.filter(({ type }) => type === "volume").flatMap((mount) => {
+    service.template.mounts.filter(({ type }) => type === "volume").flatMap((mount) => {
       const shared = known.sharedVolumes.find((each) =>
         [each.volume, each.dockerVolume].includes(mount.source)
       );
@@ -76,7 +76,7 @@ export function mountsOfOthers({ project, known }: Sharer) {
 export function useSharedVolumes(sharer: Sharer & Pick<Deployment, "options">): void {
   for (const { service, mount, shared } of mountsOfOthers(sharer)) {
     const { source, subpath, target, readOnly } = mount;
-    const { mounts, onePerNode } = service.template!;
+    const { mounts, onePerNode } = service.template;
     const problem = service.isGlobal || onePerNode
       ? `exists on only one node; let ${service.name} run on one node`
       : absenceOf(shared);

@@ -31,7 +31,7 @@ export async function offerBackup(deployment: Deployment): Promise<BackupFields 
   if (target === "") return undefined;
   const { copies, hasBackup } = await protectionOf(application, deployment);
   const isDeclared = application.services.some(({ template }) =>
-    template!.backup || template!.volumeCopies > 1
+    template.backup || template.volumeCopies > 1
   );
   if (copies > 0 || hasBackup || isDeclared) return undefined;
   const lack = `offsite backups do not include ${printable(someOf(paths), Infinity)}`;

@@ -22,8 +22,8 @@ export async function offerHttps(
     services.length === 0 || services.includes(name)
   );
   const named = deployed.flatMap(({ template }) => [
-    ...template!.domains,
-    ...(template!.routing?.routes ?? []).map(({ domain }) => domain),
+    ...template.domains,
+    ...(template.routing?.routes ?? []).map(({ domain }) => domain),
   ]);
   const domains = [...new Set(named)].filter((domain) => !NOT_PUBLIC.test(domain));
   if (domains.length === 0) return;

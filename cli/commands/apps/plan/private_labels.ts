@@ -26,7 +26,7 @@ export async function keepLabelsPrivate(
       sourceRequest?.replica?.application === application.name &&
       sourceRequest.replica.service === service.name
     );
-    if (replica === undefined || Object.keys(service.template!.labels).length === 0) continue;
+    if (replica === undefined || Object.keys(service.template.labels).length === 0) continue;
     // The list omits the labels of a workload whose state is large.
     const { workload } = await api.client(WorkloadService).inspect({ id: replica.id }).catch(
       api.failure(action),

@@ -42,7 +42,7 @@ export async function mountExternalShares(command: Command): Promise<void> {
   const { project, project: { application: { services } }, action } = command;
   const shares = await findShares(command);
   for (const service of [...services, ...project.unscaled ?? []]) {
-    const template = service.template!;
+    const template = service.template;
     for (const mount of template.mounts) {
       if (mount.type !== "volume" || !service.externalVolumes.includes(mount.source)) continue;
       const share = shares.find(({ volume }) => volume === mount.source);
@@ -56,8 +56,8 @@ export async function mountExternalShares(command: Command): Promise<void> {
       mount.externalShare = share;
       const text = `${service.name} mounts the external volume ${share.volume}; ${WITHOUT_USER_NAMESPACE}`;
       project.notes = [...project.notes.filter((note) => note.text !== text), { kind: "exposure", text }];
-      const joining = services.filter((other) => other.template!.networkMode === `service:${service.name}`);
-      for (const other of joining) other.template!.userns = "host";
+      const joining = services.filter((other) => other.template.networkMode === `service:${service.name}`);
+      for (const other of joining) other.template.userns = "host";
     }
     service.externalVolumes = service.externalVolumes.filter((name) =>
       !shares.some(({ volume }) => volume === name)

@@ -41,6 +41,6 @@ export function buildsOf(
   names: readonly string[],
   project: ComposeApplication,
 ): ComposeApplication["builds"] {
-  const templates = selectServices(project.application, names).map(({ template }) => template!);
+  const templates = selectServices(project.application, names).map(({ template }) => template);
   return project.builds.filter(({ image }) => templates.some(({ imageRef }) => imageRef === image));
 }

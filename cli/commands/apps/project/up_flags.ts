@@ -57,7 +57,7 @@ export async function withExistingBuilds(project: ComposeApplication, api: Api):
     .catch(api.failure(`Cannot deploy "${application.name}"`));
   const existing = project.builds.filter(({ image, isAlwaysBuilt }) => image in digests && !isAlwaysBuilt);
   const services = application.services.map((service) => {
-    const template = service.template!;
+    const template = service.template;
     if (!existing.some(({ image }) => image === template.imageRef)) return service;
     return { ...service, template: { ...template, imageDigest: digests[template.imageRef] } };
   });

@@ -46,7 +46,7 @@ export async function plan<M extends Migration | undefined>(
 ): Promise<Planned & { migration?: M }> {
   const { project, options, notes } = deployment;
   const { application } = project;
-  const declaring = application.services.filter(({ template }) => options.backup && template!.backup);
+  const declaring = application.services.filter(({ template }) => options.backup && template.backup);
   const kept = declaring.map(({ name }): Note => ({
     kind: "warning",
     text: `${name} ignores --backup, because it sets x-hypercore.backup`,

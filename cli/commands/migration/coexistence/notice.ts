@@ -167,7 +167,7 @@ async function searchDisk(
   reason: string,
 ): Promise<Finding | undefined> {
   const prefix = `${application.name}_`;
-  const keys = application.services.flatMap(({ template }) => template!.mounts)
+  const keys = application.services.flatMap(({ template }) => template.mounts)
     .filter(({ type, source }) => type === "volume" && source.startsWith(prefix))
     .map(({ source }) => source.slice(prefix.length - 1));
   if (keys.length === 0) return undefined;

@@ -151,7 +151,7 @@ function reachesLiveFiles(source: string, live: readonly string[]): boolean {
 }
 
 function writtenBy({ template }: Service): WrittenPath[] {
-  return dataPaths(template!).map((path) => ({ path: realPath(path), image: template!.imageRef }));
+  return dataPaths(template).map((path) => ({ path: realPath(path), image: template.imageRef }));
 }
 
 /** Returns the directories of the outdated Docker volumes that a migration left on this machine. */

@@ -48,7 +48,7 @@ export interface VolumeCopy {
  */
 export function volumeCopies(move: MigrationSource): VolumeCopy[] {
   const all = move.application.services.flatMap((service) => [
-    ...service.template!.mounts.flatMap((mount) =>
+    ...service.template.mounts.flatMap((mount) =>
       sourcesOf(mount, { ...move, service }).map((source) => ({
         volume: mount.source,
         source,
@@ -92,7 +92,7 @@ export function declaredCopies(
   service: Service,
   { application: { name: application }, project, docker }: MigrationSource,
 ): VolumeCopy[] {
-  const { mounts } = service.template!;
+  const { mounts } = service.template;
   return containersOf(service, project).flatMap((container, at) => {
     const slot = slotId({ application, service: service.name, slot: at + 1 });
     return [...volumesOf(container, docker)].filter(([target, source]) =>
@@ -115,7 +115,7 @@ export function declaredCopies(
 export function hostnamesOf(
   { application: { name: application, services }, project }: MigrationSource,
 ): Record<string, string> {
-  const kept = services.filter(({ template, isGlobal }) => usesDefaultHostname(template!) && !isGlobal);
+  const kept = services.filter(({ template, isGlobal }) => usesDefaultHostname(template) && !isGlobal);
   return Object.fromEntries(
     kept.flatMap((service) =>
       containersOf(service, project).slice(0, replicaCount(service)).map(({ Config }, at) => [
@@ -146,7 +146,7 @@ export function moveProblem(move: MigrationSource, copies: readonly VolumeCopy[]
  */
 function proxiedPortProblem({ application }: MigrationSource): string | undefined {
   for (const { name, template, isDisabled } of application.services) {
-    const [port] = isDisabled ? [] : template!.ownPorts;
+    const [port] = isDisabled ? [] : template.ownPorts;
     if (port === undefined) continue;
     return `app_protocol would send port ${port} through the HTTP proxy, so that ${name} sees every visitor with a private address; ` +
       "remove app_protocol from that port";

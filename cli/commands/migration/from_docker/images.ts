@@ -42,7 +42,7 @@ export async function findImages(
   const otherVersions: string[] = [];
   const built = await engine.builtImages(project.name);
   for (const service of application.services) {
-    const { imageRef } = service.template!;
+    const { imageRef } = service.template;
     const reference = parseImageName(imageRef)!;
     const isBuilt = ownerOfImage(reference) !== undefined;
     const all = containersOf(service, project);
@@ -151,7 +151,7 @@ export async function takeImage(
   const [pushed] = await pushImage(imageRef, { ...options, archive: savedImage(image.Id, signal) });
   for (const { name, template } of services) {
     delete digests[name];
-    if (isBuilt) template!.imageDigest = pushed.digest;
+    if (isBuilt) template.imageDigest = pushed.digest;
     else if (isReplaced) digests[name] = pushed.digest; // Pin the service to the digest of the image that was just copied from Docker, because another service may later push a newer image under the same name.
   }
   return pushed.name;

@@ -44,7 +44,7 @@ interface HeldMount {
 export function leftMountProblem(move: UnplannedMove): string | undefined {
   for (const held of heldMounts(move)) {
     const { service, container, target, source } = held;
-    const given = service.template!.mounts.find((each) => each.target === target);
+    const given = service.template.mounts.find((each) => each.target === target);
     const name = nameOf(container);
     const isKept = typeof source === "string"
       ? keepsPath({ ...held, source }, { given, move })
@@ -73,7 +73,7 @@ function heldMounts({ application, project, docker }: MigrationSource): HeldMoun
         if (source === undefined) return [];
         const hasNoData = typeof source === "string"
           ? belongsToNode(source) || TIME_ZONE_FILES.includes(source) ||
-            service.template!.files.some((each) => each.target === target)
+            service.template.files.some((each) => each.target === target)
           : type === "tmpfs" || target.startsWith("/sys/") || target in (container.HostConfig.Tmpfs ?? {});
         return hasNoData ? [] : { service, container, target, source, isWritable: RW };
       })

@@ -56,9 +56,9 @@ export async function ownerProblem(move: MigrationSource & { idMaps?: IdMaps }):
   const searched = new Set<string>();
   for (const service of move.application.services) {
     const { name, template, isDisabled } = service;
-    if (isDisabled || hasHostUsers(template!)) continue;
-    const user = template!.user || containersOf(service, move.project).at(0)?.Config.User || "";
-    const id = [...user.split(":"), ...template!.groupAdd].find((each) => Number(each) > LAST_ID);
+    if (isDisabled || hasHostUsers(template)) continue;
+    const user = template.user || containersOf(service, move.project).at(0)?.Config.User || "";
+    const id = [...user.split(":"), ...template.groupAdd].find((each) => Number(each) > LAST_ID);
     if (id !== undefined) return `the service ${name} could not run with the id ${id}, because ${REASON}`;
     for (const tree of treesOf(service, move)) {
       const key = JSON.stringify(tree);
@@ -79,7 +79,7 @@ function treesOf(service: Service, move: MigrationSource & { idMaps?: IdMaps }):
   return [
     ...bindsOf([service]).filter(({ path }) => !belongsToNode(path))
       .map(({ path, mount }) => ({ path, isReadOnly: mount.readOnly })),
-    ...service.template!.mounts.flatMap((mount) =>
+    ...service.template.mounts.flatMap((mount) =>
       sourcesOf(mount, { ...move, service })
         .map(({ Mountpoint }) => ({
           path: join(Mountpoint, mount.subpath),

@@ -36,7 +36,7 @@ export type MigrationContext = Planned & { move: MigrationPlan };
  */
 export function volumeDirectories({ copies, project, idMaps }: MigrationPlan): CopiedDirectory[] {
   return copies.map(({ volume, source, sizeBytes, service, slotId }) => {
-    const userns = containersOf(service, project)[0]?.HostConfig.UsernsMode ?? service.template!.userns;
+    const userns = containersOf(service, project)[0]?.HostConfig.UsernsMode ?? service.template.userns;
     return {
       label: `Docker's volume ${shortName(source.Name)}`,
       path: Deno.realPathSync(source.Mountpoint),
@@ -94,7 +94,7 @@ export function commonLines({ images, otherVersions }: MigrationPlan): string[] 
  * migration has succeeded.
  */
 export function exposedServices({ application }: MigrationPlan): string[] {
-  return application.services.flatMap(({ name, template }) => template!.networkMode === "host" ? name : []);
+  return application.services.flatMap(({ name, template }) => template.networkMode === "host" ? name : []);
 }
 
 /**
@@ -106,14 +106,14 @@ export function planWarnings(plan: MigrationPlan, shared: readonly string[]): st
   const declared = images.flatMap(({ image, services }) =>
     services.filter((service) => containersOf(service, project).length === 0).flatMap(({ name, template }) =>
       Object.keys(image.Config.Volumes ?? {}).map((path) => path.replace(/(.)\/$/, "$1"))
-        .filter((path) => !template!.mounts.some(({ target }) => target === path))
+        .filter((path) => !template.mounts.some(({ target }) => target === path))
         .map((path) =>
           `${path} of ${name} starts empty, because no container is left to show which anonymous volume it used`
         )
     )
   );
   const shifted = application.services.some(({ template }) =>
-    template!.mounts.some(({ type, source, readOnly }) =>
+    template.mounts.some(({ type, source, readOnly }) =>
       !readOnly && type !== "tmpfs" && !source.startsWith(`${application.name}_`) &&
       !copies.some(({ volume }) => volume === source)
     )

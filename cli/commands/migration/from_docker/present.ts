@@ -36,7 +36,7 @@ export function mountedVolumes(
   { name: application, services }: Pick<Application, "name" | "services">,
   nodeId?: string,
 ): VolumeSelection {
-  const names = services.flatMap(({ template }) => requestedVolumes(template!));
+  const names = services.flatMap(({ template }) => requestedVolumes(template));
   const slots = services.flatMap((service) =>
     Array.from(
       { length: replicaCount(service) || 1 },

@@ -82,7 +82,7 @@ export async function volumeDestinations(
   for (const service of services) {
     for (const [at, container] of containersOf(service, project).entries()) {
       for (const [target, source] of volumesOf(container, docker)) {
-        const volume = service.template!.mounts.find((each) => each.target === target)?.source ??
+        const volume = service.template.mounts.find((each) => each.target === target)?.source ??
           slotVolumeName(
             slotId({ application, service: service.name, slot: service.isGlobal ? leaving.nodeId : at + 1 }),
             target,

@@ -62,7 +62,7 @@ export async function planImages(leaving: ReturningProject): Promise<ReturnedIma
   }
   for (const image of images) {
     const { service, imageRef, digest } = image;
-    const declared = application.services.find(({ name }) => name === service)?.template?.imageRef;
+    const declared = application.services.find(({ name }) => name === service)?.template.imageRef;
     const name = names?.get(service);
     if (declared === undefined || name === undefined) continue;
     if (canonical(declared) !== canonical(imageRef)) {

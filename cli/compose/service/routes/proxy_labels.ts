@@ -18,7 +18,7 @@ export function closeLabeledUrls(services: readonly ReadService[], notes: Notes)
       });
       continue;
     }
-    const { ports, ownPorts } = service.template!;
+    const { ports, ownPorts } = service.template;
     for (const port of URL_PORTS.filter((each) => each in ports && !ownPorts.includes(each))) {
       delete ports[port];
       withdrawUrlNote(section, notes);

@@ -189,8 +189,8 @@ function messageOf({ cors, ...rule }: PathRule): HttpRoute {
  * Throws if two services claim the same path, if a service reserves port 80 or 443, or if a redirect loops.
  */
 export function completeRoutes(services: readonly ReadService[], notes: Notes): void {
-  const routed = services.filter(({ service }) => service.template!.routing);
-  const owner = services.find(({ service }) => ownsUrlPort(service.template!));
+  const routed = services.filter(({ service }) => service.template.routing);
+  const owner = services.find(({ service }) => ownsUrlPort(service.template));
   if (routed.length > 0 && owner !== undefined) {
     throw invalid(
       routed[0].section,
@@ -198,11 +198,11 @@ export function completeRoutes(services: readonly ReadService[], notes: Notes): 
     );
   }
   const shared = new Set(
-    routed.flatMap(({ service }) => service.template!.routing!.routes.map(({ domain }) => domain)),
+    routed.flatMap(({ service }) => service.template.routing!.routes.map(({ domain }) => domain)),
   );
   const owners = new Map<string, string>();
   for (const read of services) {
-    const template = read.service.template!;
+    const template = read.service.template;
     if (template.domains.some((domain) => shared.has(domain))) {
       useRoutes(template, {
         rules: [...template.domains, ""].map(openRule),
@@ -226,7 +226,7 @@ export function completeRoutes(services: readonly ReadService[], notes: Notes): 
 }
 
 function rulesOf({ service }: ReadService): PathRule[] {
-  return service.template!.routing?.routes.map(parseRoute) ?? [];
+  return service.template.routing?.routes.map(parseRoute) ?? [];
 }
 
 /** Throws if a redirect points to a path that the same route matches, which would cause a redirect loop. */
@@ -251,7 +251,7 @@ function checkRedirects(services: readonly ReadService[]): void {
 }
 
 function noteBypasses({ service, section }: ReadService, notes: Notes): void {
-  const { publish, routing } = service.template!;
+  const { publish, routing } = service.template;
   for (const { protocol, hostAddress, hostPort, port, count } of publish) {
     const offset = routing!.port - port;
     if (protocol !== "tcp" || isLoopback(hostAddress) || offset < 0 || offset >= (count || 1)) continue;

@@ -9,7 +9,7 @@ export async function readServices(given: Record<string, object>) {
     "compose.yaml": JSON.stringify({ services }).split("$").join("$$"),
   });
   const routes = application.services.flatMap(({ name, template }) =>
-    (template!.routing?.routes ?? []).map((
+    (template.routing?.routes ?? []).map((
       { domain, path, match, excluded, allow, users, stripPrefixes, redirects, isRefused },
     ) =>
       [
@@ -25,7 +25,7 @@ export async function readServices(given: Record<string, object>) {
     )
   );
   return {
-    templates: application.services.map(({ template }) => template!),
+    templates: application.services.map(({ template }) => template),
     routes,
     sticky: application.services.map(({ sticky }) => sticky),
     notes: noteTexts.join("\n"),

@@ -836,7 +836,7 @@ export type Service = Message<"hypercore.v1.Service"> & {
    *
    * @generated from field: cluster.services.api.VmSpawnRequest template = 2;
    */
-  template?: VmSpawnRequest | undefined;
+  template: VmSpawnRequest;
 
   /**
    * Number of replicas; 1 if absent. Deploy stores zero as `is_disabled`, which version 0.5.0 understands too.
@@ -3199,7 +3199,7 @@ export type ServiceRelease = Message<"hypercore.v1.ServiceRelease"> & {
   /**
    * @generated from field: hypercore.v1.Service service = 1;
    */
-  service?: Service | undefined;
+  service: Service;
 
   /**
    * Workload id of each replica, in the order of the replica numbers. An unchanged service keeps the ids that

@@ -28,7 +28,7 @@ export function externalProblem(
 ): string | undefined {
   const services = application.services.filter(({ isDisabled }) => !isDisabled);
   const usersOf = ({ Name }: DockerNetwork) =>
-    services.filter(({ template }) => template!.networks.includes(normalizedNetworkName(Name)));
+    services.filter(({ template }) => template.networks.includes(normalizedNetworkName(Name)));
   const used = networks.filter((network) => !network.ConfigOnly && usersOf(network).length > 0);
   const mounted = new Set(services.flatMap(({ externalVolumes }) => externalVolumes));
   return [
@@ -63,7 +63,7 @@ function isolationProblem(
   { network, used }: { network: DockerNetwork; used: readonly DockerNetwork[] },
 ): string | undefined {
   const internal = used.filter(({ Internal }) => Internal).map(({ Name }) => normalizedNetworkName(Name));
-  if (template!.internal || !template!.networks.every((each) => internal.includes(each))) return undefined;
+  if (template.internal || !template.networks.every((each) => internal.includes(each))) return undefined;
   return `the external network ${network.Name} is internal, and ${name} would get access to the outside; ` +
     `add "internal: true" beside "external: true" to each external network of ${name}`;
 }

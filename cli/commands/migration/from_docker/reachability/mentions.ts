@@ -51,7 +51,7 @@ export interface Mention {
 
 /** Returns the variables, the command, the name servers and the hosts entries of a service. */
 export function settingsOf({ name, template }: Service): Setting[] {
-  const { env, entrypoint, args, dns, extraHosts } = template!;
+  const { env, entrypoint, args, dns, extraHosts } = template;
   return [
     ...env.map((text) => ({ place: `the variable ${text.split("=", 1)[0]} of ${name}`, text })),
     { place: `the command of ${name}`, text: [...entrypoint, ...args].join(" ") },

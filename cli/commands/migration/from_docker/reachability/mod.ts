@@ -178,12 +178,12 @@ function activeServices({ application }: MigrationPlan): Service[] {
 
 /** Whether a service has a port that other machines may reach, and that is not declared public. */
 function hasUndeclaredPort({ template }: Service): boolean {
-  return exclusivePorts(template!).some((ports) => !template!.publicPorts.includes(hostPortsText(ports)));
+  return exclusivePorts(template).some((ports) => !template.publicPorts.includes(hostPortsText(ports)));
 }
 
 /** Whether the firewall rules for workloads will apply to a service's connections to this machine. */
 function hasOwnNetwork({ template }: Service): boolean {
-  return !["host", "none"].includes(template!.networkMode) && !template!.internal;
+  return !["host", "none"].includes(template.networkMode) && !template.internal;
 }
 
 function addressesOf({ NetworkSettings }: DockerContainer): string[] {
@@ -198,7 +198,7 @@ async function clientOf(
   service: Service,
   { move, machine }: { move: MigrationPlan; machine: MachinePorts },
 ): Promise<Client> {
-  const { extraHosts, mounts } = service.template!;
+  const { extraHosts, mounts } = service.template;
   const containers = containersOf(service, move.project);
   const addresses = machine.addresses.map(({ address }) => address);
   const aliases = extraHosts.map((entry) => entry.split("="))

@@ -83,7 +83,7 @@ export function visitorChanges(
   const forwardings = forwardingsOf(containers);
   const changes: VisitorChanges = { closed: [], kept: [], opened: [], unkeepable: [] };
   for (const service of services) {
-    const template = service.template!;
+    const template = service.template;
     // The cluster's proxy shares the ports 80 and 443 among all services. Count them as this project's ports
     // only if Docker published them for this project, for example for a Traefik container.
     const shared = Object.keys(httpPortsOf(template)).map(Number)
