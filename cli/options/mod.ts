@@ -339,7 +339,8 @@ export interface ConsentOptions {
 }
 
 /** Returns the flag `--grant`. */
-export function grantOption() {
-  const description = "allow this one access of the project, such as variable:TAG, without a prompt";
-  return onlyFlag(collected("--grant <kind:name>", description, String));
+export function grantOption(
+  description: string = "allow this one item, such as variable:TAG, without a prompt",
+) {
+  return onlyFlag(collected("--grant <item>", description, String));
 }

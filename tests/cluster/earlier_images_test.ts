@@ -73,7 +73,9 @@ Deno.test("an earlier image starts on the data of a later one only with consent"
   await t.step("every command that returns to the earlier image needs consent", async () => {
     assert.match(await run("rollback shop", 2), REFUSED);
     assert.match(await run("rollback shop", 1, "n"), REFUSED);
+    assert.match(await run("rollback shop", 2), /accept the present data with --yes/);
     assert.match(await run("update shop/db --image db:1", 2), REFUSED);
+    assert.match(await run("update shop/db --image db:1 --yes", 2), /with --grant earlier-image/);
     await assert.rejects(deploy({ application: shop("db:1") }), REFUSED);
     await assert.rejects(apps.run({ application: shop("db:1") }), REFUSED);
     const [{ event }] = await Array.fromAsync(apps.deploy({ application: shop("db:1"), dryRun: true }));
@@ -87,10 +89,11 @@ Deno.test("an earlier image starts on the data of a later one only with consent"
     assert.equal(states(), "db:1 running");
   });
 
-  await t.step("an answer, --yes and the field of the API give consent", async () => {
+  await t.step("an answer, the flags and the field of the API give consent", async () => {
     const waysBack = [
       () => run("rollback shop", 0, "y"),
-      () => run("update shop/db --image db:1 --yes", 0),
+      () => run("rollback shop --yes", 0),
+      () => run("update shop/db --image db:1 --grant earlier-image", 0),
       () => deploy({ application: shop("db:1"), acceptsLaterData: true }),
     ];
     for (const goBack of waysBack) {

@@ -8,7 +8,8 @@ export type Advice =
   | { kind: "repeat" };
 
 /** A quoted text with the node on which to run it, or a flag outside of quotes. */
-const PART = /"(?<quoted>[^"]*)"(?: as root on (?<node>n\d))?|(?<=[ (])(?<flag>--[a-z-]+(?: \S+=\w+)?)/g;
+const PART =
+  /"(?<quoted>[^"]*)"(?: as root on (?<node>n\d))?|(?<=[ (])(?<flag>--grant earlier-image|--[a-z-]+(?: \S+=\w+)?)/g;
 const COMMAND = /^(hypercore|docker compose|tar) /;
 const IMAGE = /[wW]rite "?\S*ledger:([12])"? in/;
 const REPEAT = /again|[wW]ait|[rR]epeat/;

@@ -236,7 +236,7 @@ export class Owner {
   async #up(flags = ""): Promise<void> {
     const setupFlags = this.model.place === "cluster" ? "" : SETUP_FLAGS[this.model.setup];
     if (needsConsent(this.model, this.model.file.version)) {
-      await this.#expectRejection(`${this.#hypercore} up --remove-orphans`, "expected data");
+      await this.#expectRejection(`${this.#hypercore} up --yes --remove-orphans`, "expected data");
     }
     const line = `${this.#hypercore} up --yes --remove-orphans ${flags} ${setupFlags}`;
     await this.#insist(

@@ -11,8 +11,24 @@ export interface ChangeConsent {
   allowsSharedWrites?: boolean;
 }
 
-export const CONSENT_QUESTIONS: readonly { tag: ErrorTag; field: keyof ChangeConsent; text: string }[] = [
-  { tag: "later-data", field: "acceptsLaterData", text: "Start the earlier image on the present data?" },
+/** The value of `--grant` that lets an earlier image start on data that a later image has run on. */
+export const EARLIER_IMAGE = "earlier-image";
+
+interface ConsentQuestion {
+  tag: ErrorTag;
+  field: keyof ChangeConsent;
+  text: string;
+  /** The value of `--grant` that answers the question. If absent, `--yes` answers it. */
+  grant?: string;
+}
+
+export const CONSENT_QUESTIONS: readonly ConsentQuestion[] = [
+  {
+    tag: "later-data",
+    field: "acceptsLaterData",
+    text: "Start the earlier image on the present data?",
+    grant: EARLIER_IMAGE,
+  },
   { tag: "untrusted-image", field: "trustsLoadedImages", text: "Give these privileges to that image?" },
   { tag: "weaker-routes", field: "acceptsWeakerRoutes", text: "Weaken these protections?" },
   { tag: "shared-writes", field: "allowsSharedWrites", text: "Let the replicas write to the same data?" },

@@ -12,7 +12,7 @@ import { afterRestore, type DataUse, laterRun, type Run, withUses } from "./core
 import { imageNames, imageOf, isSameImage, type RunImage } from "../core/image_versions.ts";
 import { desiredReplicas, slotIdOf } from "../core/situation.ts";
 import type { ImageVersionRecords } from "./image_version_records.ts";
-import { MissingConsent } from "../validation/consent.ts";
+import { EARLIER_IMAGE, MissingConsent } from "../validation/consent.ts";
 
 export interface DataHistoryOptions {
   store: Pick<AppStore, "rollout" | "revisions" | "desiredReleases" | "directories">;
@@ -49,7 +49,10 @@ export class DataHistory {
   check(
     application: string,
     releases: readonly ServiceRelease[],
-    { action, acceptsLaterData, isDryRun, isPreview }: LaterDataConsent & { action: string },
+    { action, acceptsLaterData, isDryRun, isPreview, isRollback }: LaterDataConsent & {
+      action: string;
+      isRollback?: boolean;
+    },
   ): string[] {
     const history = this.#upToDate(application);
     const risks = releases.flatMap((release) => {
@@ -62,8 +65,9 @@ export class DataHistory {
     if (risks.length === 0 || acceptsLaterData || (isDryRun && !isPreview)) return risks;
     const explanation =
       `If you have a backup of the earlier data, restore it first with "${commandLine`hypercore backup restore ${application} --at TIME`}".`;
+    const flag = isRollback ? "--yes" : `--grant ${EARLIER_IMAGE}`;
     const reason = `${risks.join("; ")}. ${explanation} ` +
-      "Otherwise, accept the present data with --yes (in the API, acceptsLaterData)";
+      `Otherwise, accept the present data with ${flag} (in the API, acceptsLaterData)`;
     throw new MissingConsent(action, reason, { tag: "later-data", explanation });
   }
 

@@ -1,9 +1,10 @@
+import { EARLIER_IMAGE } from "../../../agent/apps/validation/consent.ts";
 import { parseServiceName } from "../../../agent/spec/replica_name.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { type ClientOptions, requireId } from "../../options/mod.ts";
+import { type ClientOptions, type ConsentOptions, requireId } from "../../options/mod.ts";
 import type { MountData } from "../../parse/mounts.ts";
 import { orUsageError, parseServiceScale, type ServiceScale } from "../../parse/values.ts";
 import { withRollbackGrants } from "./consent/withdrawal.ts";
@@ -30,15 +31,23 @@ export async function rollback(
   const application = await resolveApplication(isRevision ? undefined : given, { options, io });
   const api = connectApi(options, io);
   const action = `Cannot roll back "${application}"`;
+  // Going back is the purpose of this command, so its `--yes` covers the earlier image too.
+  const answers = { yes: options.yes, grant: options.yes && [EARLIER_IMAGE] };
   const rollBackTo = (revision: bigint) => {
     const request = { application, revision, choices: options.mountData };
-    return withChangeConsent((consent) =>
-      follow({
-        api,
-        application,
-        action,
-        call: (callOptions) => api.client(AppService).rollback({ ...request, ...consent }, callOptions),
-      }, { options, io }), { action, options, io });
+    return withChangeConsent(
+      (consent) =>
+        follow(
+          {
+            api,
+            application,
+            action,
+            call: (callOptions) => api.client(AppService).rollback({ ...request, ...consent }, callOptions),
+          },
+          { options, io },
+        ),
+      { action, options: answers, io },
+    );
   };
   const command = { application, revision: BigInt(revision ?? 0), api, action, options, io };
   return await withRollbackGrants(rollBackTo, command);
@@ -62,13 +71,19 @@ export async function scale(
   const replicas = Object.fromEntries(services.map(({ service, replicas }) => [service, replicas]));
   const action = `Cannot scale "${application}"`;
   const request = { application, replicas };
-  return await withChangeConsent((consent) =>
-    follow({
-      api,
-      application,
-      action,
-      call: (callOptions) => api.client(AppService).scale({ ...request, ...consent }, callOptions),
-    }, { options, io }), { action, options, io });
+  return await withChangeConsent(
+    (consent) =>
+      follow(
+        {
+          api,
+          application,
+          action,
+          call: (callOptions) => api.client(AppService).scale({ ...request, ...consent }, callOptions),
+        },
+        { options, io },
+      ),
+    { action, options, io },
+  );
 }
 
 async function scaleOf(word: string, lookup: Lookup): Promise<ServiceScale> {
@@ -80,20 +95,26 @@ async function scaleOf(word: string, lookup: Lookup): Promise<ServiceScale> {
 /** Runs `hypercore update ID --image REF`, which changes the image of a workload or service by a rollout. */
 export async function update(
   given: string | undefined,
-  options: Options & { id?: string; image: string; yes?: true },
+  options: Options & ConsentOptions & { id?: string; image: string },
   io: Io,
 ): Promise<number> {
   const id = requireId(await resolveName(given ?? options.id, { options, io }));
   const api = connectApi(options, io);
   const action = `Cannot update "${id}"`;
-  return await withChangeConsent((consent) =>
-    follow({
-      api,
-      application: parseServiceName(id)?.application ?? id,
-      action,
-      call: (callOptions) =>
-        api.client(AppService).update({ id, imageRef: options.image, ...consent }, callOptions),
-    }, { options, io }), { action, options, io });
+  return await withChangeConsent(
+    (consent) =>
+      follow(
+        {
+          api,
+          application: parseServiceName(id)?.application ?? id,
+          action,
+          call: (callOptions) =>
+            api.client(AppService).update({ id, imageRef: options.image, ...consent }, callOptions),
+        },
+        { options, io },
+      ),
+    { action, options, io },
+  );
 }
 
 /**

@@ -141,17 +141,18 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     "replace the image of a service or workload, with a rolling update",
   )
     .addOption(parsed("--image <ref>", "the new image", parseImageRef).makeOptionMandatory())
-    .addOption(laterDataOption())
+    .addOption(
+      switchOption(
+        "-y, --yes",
+        "give the service's privileges to an image that a token has loaded, without asking",
+      ),
+    )
+    .addOption(
+      grantOption("with earlier-image, start an earlier image on data that a later image has run on"),
+    )
     .addOption(verboseOption())
     .addOption(jsonOption())
     .action(lazyAction(async () => (await import("./changes.ts")).update, { io, finish }));
-}
-
-function laterDataOption() {
-  return switchOption(
-    "-y, --yes",
-    "start an earlier image on data that a later image has run on, without asking",
-  );
 }
 
 /** Adds a command with the flags that `up` and `deploy` share. */
@@ -350,7 +351,7 @@ function composeCommand(program: Command, name: string) {
     .addOption(
       switchOption(
         "-y, --yes",
-        "do not ask before granting access outside the project, such as host paths, or before returning to an earlier image",
+        "do not ask before granting access outside the project, such as host paths",
       ),
     )
     .addOption(grantOption());

@@ -6,13 +6,13 @@ import type { Io } from "../../../io.ts";
 
 /**
  * Runs a change of an application, or the creation of a schedule. If the agent rejects it because it needs the user's consent, gets
- * that consent and repeats the change. Throws {@linkcode UsageError} if there is neither `--yes` nor a terminal.
+ * that consent and repeats the change. Throws {@linkcode UsageError} if no flag gives the consent and there is no terminal.
  */
 export async function withChangeConsent<T>(
   change: (consent: ChangeConsent) => Promise<T>,
   { action, options, io, isSchedule }: {
     action: string;
-    options: { yes?: boolean };
+    options: { yes?: boolean; grant?: readonly string[] };
     io: Io;
     isSchedule?: boolean;
   },
@@ -24,7 +24,8 @@ export async function withChangeConsent<T>(
     } catch (cause) {
       const question = CONSENT_QUESTIONS.find(({ tag, field }) => tag === tagOf(cause) && !consent[field]);
       if (!(cause instanceof CommandError) || question === undefined) throw cause;
-      if (!options.yes) {
+      const isGiven = question.grant === undefined ? options.yes : options.grant?.includes(question.grant);
+      if (!isGiven) {
         if (!io.stdinIsTerminal) throw new UsageError(cause.message, { cause });
         await io.err(`${cause.message}.\n`);
         if (!await isConfirmed(isSchedule ? "Create the schedule?" : question.text, io)) {
