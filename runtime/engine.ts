@@ -170,6 +170,8 @@ export interface ContainerEngine extends AsyncDisposable {
   listLogs(): ContainerLog[];
   /** Deletes the logs of removed containers for which `isUnwanted` returns true. */
   removeLogs(isUnwanted: (log: ContainerLog) => boolean): Promise<void>;
+  /** Deletes the layers that {@linkcode KEEP_DISK_LABEL} has kept, if `isUnwanted` returns true for their owner. */
+  removeKeptDisks(isUnwanted: (owner: LogOwner) => boolean): Promise<void>;
   /**
    * Yields a container's log in chunks of complete lines. Only the last line and very long lines may be
    * split. If no container has the id, reads the log of the last container that had it.

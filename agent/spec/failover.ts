@@ -53,6 +53,8 @@ export type FailoverBlocker =
    */
   | { reason: "home-tie" }
   | { reason: "named-node"; node: string }
+  /** The workload has a time to live and no volume; see `staysUntilExpiry`. */
+  | { reason: "time-to-live" }
   | { reason: "restart-no" }
   /**
    * The workload writes to a network share, whose server would still accept writes from the old instance.
@@ -136,6 +138,7 @@ export function decideFailover(request: VmSpawnRequest, facts: FailoverFacts): F
   if (request.replica?.isGlobal) return { failsOver: false, reason: "global-service" };
   if (request.homeTie !== undefined) return { failsOver: false, reason: "home-tie" };
   if (request.node !== "") return { failsOver: false, reason: "named-node", node: request.node };
+  if (request.ttlSeconds > 0 && !hasVolumes) return { failsOver: false, reason: "time-to-live" };
   if (request.restart === "no") return { failsOver: false, reason: "restart-no" };
   const [share] = exclusiveShares(request);
   if (share !== undefined) return { failsOver: false, reason: "writes-share", share };

@@ -70,6 +70,8 @@ const ROWS: [MessageInitShape<typeof VmSpawnRequestSchema>, Partial<FailoverFact
   [{ constraints: ["node.name=n1"] }, {}, { ...yes(), onlyOn: "n1" }],
   [{ constraints: ["disk=ssd"] }, {}, yes()],
   [{ mounts: [VOLUME], restart: "no" }, {}, no({ reason: "restart-no" })],
+  [{ ttlSeconds: 60 }, {}, no({ reason: "time-to-live" })],
+  [{ ttlSeconds: 60, mounts: [VOLUME] }, MIRRORED, yes()],
   [{ job: {}, restart: "on-failure" }, {}, yes()],
   [BACKED_UP, { ...MIRRORED, respawns: false }, no({ reason: "respawn-off" })],
   [{ replica: {} }, { respawns: false }, yes()],

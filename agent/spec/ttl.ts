@@ -1,6 +1,7 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { inRange, invalid } from "./invalid.ts";
 import { MAX_TTL_SECONDS } from "./limits.ts";
+import { requestedVolumes } from "./mounts.ts";
 
 /** Reason for the removal of a workload whose time to live has passed. */
 export const EXPIRED = "its time to live has passed";
@@ -50,4 +51,18 @@ export function msUntilExpiry(
   nowMs: number,
 ): number {
   return request?.expiresAtMs ? Number(request.expiresAtMs) - nowMs : Infinity;
+}
+
+/**
+ * Whether a workload has a time to live and no volume. Its state is then in its container, so it neither moves
+ * nor fails over: its client's next command would succeed in an empty container with the same id.
+ */
+export function staysUntilExpiry(request: VmSpawnRequest | undefined): boolean {
+  return request !== undefined && request.ttlSeconds > 0 && requestedVolumes(request).length === 0;
+}
+
+/** Says why and how long a workload stays on its node; see {@linkcode staysUntilExpiry}. */
+export function stayText({ expiresAtMs }: VmSpawnRequest): string {
+  const end = expiresAtMs > 0n ? ` at ${new Date(Number(expiresAtMs)).toISOString()}` : "";
+  return `it has a time to live and no volume, so it stays until it is removed or expires${end}`;
 }

@@ -8,6 +8,9 @@ import { isExposed } from "./routes.ts";
 import { discardVolumes, removeVolumesOfRun, withdrawVolumes } from "./workload_volumes.ts";
 import type { Workload } from "./workload.ts";
 
+/** Why the old instance of a moved workload is stopped; see {@linkcode StopOptions.replaced}. */
+export const MOVED = "it has moved to another node";
+
 export interface StopOptions {
   /**
    * Time between stop signal and SIGKILL, in milliseconds; by default the workload's own grace period. It
@@ -30,7 +33,14 @@ export function stopWorkload(
   workload: Workload,
   options: StopOptions = {},
 ): Promise<void> {
-  return workload.stopping ??= carryOut(context, workload, options);
+  // A restarted agent knows only from the record that it has handed the workload over.
+  const replaced = options.replaced ?? (workload.record.givenTo === undefined ? undefined : MOVED);
+  return workload.stopping ??= carryOut(context, workload, { ...options, replaced });
+}
+
+/** Returns the name of the snapshot that keeps the writable layer of a replaced instance. */
+export function keptDiskName(id: string, generation: number | bigint): string {
+  return `hypercore-kept-${id}-${generation}`;
 }
 
 async function carryOut(context: WorkloadContext, workload: Workload, options: StopOptions): Promise<void> {
@@ -44,7 +54,7 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
   // Keep the writable layer of an instance that another instance has replaced. Do not keep it if the workload
   // has a time to live, because such a workload must leave no files behind.
   const disk = options.replaced !== undefined && workload.record.request.ttlSeconds === 0
-    ? `hypercore-kept-${id}-${workload.record.generation}`
+    ? keptDiskName(id, workload.record.generation)
     : undefined;
   if (disk !== undefined) {
     const until = new Date(context.options.nowMs() + KEPT_DISK_MS).toISOString();

@@ -53,6 +53,11 @@ export const DETAILS: Readonly<Record<string, readonly string[]>> = {
     "/etc/default/hypercore, which only root can read.",
   ],
   "kill": ["A killed workload keeps its files, and `start` starts it again."],
+  "move": [
+    "The workload gets a new container. The old node keeps the old container's files for a day, in a snapshot. To " +
+    "mount it at /mnt, run `ctr -a /var/lib/hypercore/containerd.sock -n vistara snapshots mounts /mnt SNAPSHOT | sh` " +
+    "there as root. `hypercore node info` shows the node's socket and namespace.",
+  ],
   "node allow": [
     "The command needs root. The permissions for Docker's socket and for a network share need a running agent, " +
     "on any node. `project:/PATH` protects a project's directory.",
@@ -60,7 +65,10 @@ export const DETAILS: Readonly<Record<string, readonly string[]>> = {
   "node disallow": [
     "The command needs root. Without `app:NAME:`, it withdraws the permission from all applications.",
   ],
-  "node drain": ["The drain continues if you interrupt the command."],
+  "node drain": [
+    "The command waits for workloads that have a time to live and no volume, which do not move. The drain continues " +
+    "if you interrupt the command.",
+  ],
   "node forget-disk": ["The command needs root."],
   "port-forward": [
     "The connections are TCP, and go through the API. The workload must not listen only on its loopback address.",

@@ -1747,7 +1747,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.PlaceRequest.set_member": "In a move: true if the workload belongs to a stateful set. The callee then takes it over without waiting\nfor it to become healthy.",
   "hypercore.v1.SiblingLimit.ids": "Ids of the other replicas of the service or stateful set.",
   "hypercore.v1.EvictRequest.generation": "Generation (count of starts) of the duplicate instance that keeps running. The callee stops its own\ninstance only if that has a lower generation.",
-  "hypercore.v1.EvictRequest.reason": "Why the instance is evicted, for the log.",
+  "hypercore.v1.EvictRequest.reason": "Why another instance has replaced this one. If set, the callee keeps the instance's writable layer for a\nday.",
   "hypercore.v1.EvictRequest.remaining_node_id": "Id of the node whose instance of the workload keeps running. If set, the call fails unless that node\nconfirms that it keeps its instance.",
   "hypercore.v1.EvictResponse.stopped": "True if the workload has meanwhile been stopped permanently. The calling node had asked to stop only a\nduplicate instance, and must now also stop the instance that it had meant to keep.",
   "hypercore.v1.CheckInstanceResponse.presence": "State of the workload's instance on the called node: \"serving\", \"idle\" (it receives no requests),\n\"leaving\" (it may be about to stop in favor of another instance) or \"absent\".",

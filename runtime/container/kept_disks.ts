@@ -1,13 +1,14 @@
 import { DEFAULT_CALL_TIMEOUT_MS, NO_TIMEOUT } from "../containerd/client.ts";
 import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
 import { retryWhileUnavailable } from "../containerd/retries.ts";
+import { LOG_OWNER_LABEL, type LogOwner, parseLogOwner } from "../contract/logs.ts";
 import { KEPT_DISK_MS } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type EngineContext, snapshotKey } from "./context.ts";
 import { ENGINE_PREFIX } from "./record.ts";
 
 /** Maximum number of kept disks (writable layers of removed containers) per node; the oldest are removed first. */
-export const MAX_KEPT_DISKS = 32;
+export const MAX_KEPT_DISKS = 256;
 
 /**
  * Label with the time at which the saved writable layer of a stopped container expires, in milliseconds since
@@ -25,18 +26,20 @@ type DiskContext = Pick<EngineContext, "client" | "snapshotter" | "absenceMs" | 
 
 /**
  * Keeps the writable layer of a stopped container as a read-only snapshot until it expires. `name` is the name of the snapshot; if
- * it is taken, a suffix is added. Idempotent; does nothing if the layer is missing.
+ * it is taken, a suffix is added. `owner` is the container's label {@linkcode LOG_OWNER_LABEL}. Idempotent; does
+ * nothing if the layer is missing.
  */
 export async function keepDisk(
   context: DiskContext,
   id: string,
-  options: { name: string; nowMs: number },
+  options: { name: string; nowMs: number; owner?: string },
 ): Promise<void> {
   const { client, snapshotter, absenceMs, log } = context;
   const { name, nowMs } = options;
   const layer = `${name}${LAYER_SUFFIX}`;
   const labels = {
     [EXPIRY_LABEL]: String(nowMs + KEPT_DISK_MS),
+    [LOG_OWNER_LABEL]: options.owner ?? "",
     // Protects the snapshot from containerd's garbage collection.
     "containerd.io/gc.root": new Date(nowMs).toISOString(),
   };
@@ -52,7 +55,7 @@ export async function keepDisk(
       const isTaken = error instanceof RuntimeError && error.code === "already-exists";
       if (!isTaken && !isNotFound(error)) throw error;
       if (isTaken && await exists(context, commit.key)) {
-        return await keepDisk(context, id, { name: `${name}-again`, nowMs });
+        return await keepDisk(context, id, { ...options, name: `${name}-again` });
       }
     }
     try {
@@ -67,10 +70,13 @@ export async function keepDisk(
 }
 
 /**
- * Removes kept writable layers that have expired or exceed {@linkcode MAX_KEPT_DISKS}. Returns how many were
- * removed.
+ * Removes kept writable layers that have expired, exceed {@linkcode MAX_KEPT_DISKS} or are unwanted. Returns
+ * how many were removed.
  */
-export async function removeKeptDisks(context: DiskContext, options: { nowMs: number }): Promise<number> {
+export async function removeKeptDisks(
+  context: DiskContext,
+  { nowMs, isUnwanted }: { nowMs: number; isUnwanted?: (owner: LogOwner) => boolean },
+): Promise<number> {
   const { client, snapshotter, log } = context;
   const disks: { name: string; expiresMs: number }[] = [];
   const filters = [`labels."${EXPIRY_LABEL}"`];
@@ -79,11 +85,14 @@ export async function removeKeptDisks(context: DiskContext, options: { nowMs: nu
   ) {
     for (const { name, labels } of info) {
       if (!name.endsWith(LAYER_SUFFIX)) continue;
-      disks.push({ name: name.slice(0, -LAYER_SUFFIX.length), expiresMs: Number(labels[EXPIRY_LABEL]) });
+      const expiresMs = isUnwanted?.(parseLogOwner(labels[LOG_OWNER_LABEL]))
+        ? 0
+        : Number(labels[EXPIRY_LABEL]);
+      disks.push({ name: name.slice(0, -LAYER_SUFFIX.length), expiresMs });
     }
   }
   disks.sort((a, b) => b.expiresMs - a.expiresMs);
-  const due = disks.filter(({ expiresMs }, index) => expiresMs <= options.nowMs || index >= MAX_KEPT_DISKS);
+  const due = disks.filter(({ expiresMs }, index) => expiresMs <= nowMs || index >= MAX_KEPT_DISKS);
   for (const { name } of due) {
     for (const key of [name, `${name}${LAYER_SUFFIX}`]) {
       await ignoreNotFound(client.snapshots.remove({ snapshotter, key }));

@@ -32,8 +32,9 @@ import type {
   RemoveOptions,
   RestartOptions,
 } from "../engine.ts";
-import { LOG_OWNER_LABEL } from "../contract/logs.ts";
+import { LOG_OWNER_LABEL, type LogOwner } from "../contract/logs.ts";
 import { OpenFileCache } from "../kernel/open_file_cache.ts";
+import { removeKeptDisks } from "./kept_disks.ts";
 import { ContainerFiles } from "./files/mod.ts";
 import { AbortScope } from "../lib/async.ts";
 import { cannot, reasonOf, RuntimeError } from "../lib/errors.ts";
@@ -387,6 +388,10 @@ export class ContainerdEngine implements ContainerEngine {
 
   removeLogs(isUnwanted: (log: ContainerLog) => boolean): Promise<void> {
     return this.#context.io.removeLogs(isUnwanted);
+  }
+
+  async removeKeptDisks(isUnwanted: (owner: LogOwner) => boolean): Promise<void> {
+    await removeKeptDisks(this.#context, { nowMs: Date.now(), isUnwanted });
   }
 
   async *logs(id: string, options: LogOptions = {}): AsyncIterable<LogPart> {

@@ -2,6 +2,7 @@ import type { Container } from "../../proto/gen/containerd/services/containers/v
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
 import { retryWhileUnavailable } from "../containerd/retries.ts";
+import { LOG_OWNER_LABEL } from "../contract/logs.ts";
 import { KEEP_DISK_LABEL, type RemoveOptions } from "../engine.ts";
 import { allDone } from "../lib/async.ts";
 import { cannot, RuntimeError } from "../lib/errors.ts";
@@ -77,8 +78,9 @@ export async function removeContainer(
     step("snapshot", async () => {
       if (keptName !== undefined) await context.ownDisks.shrink(id);
       await context.ownDisks.release(id);
-      if (keptName !== undefined) await keepDisk(context, id, { name: keptName, nowMs: Date.now() });
-      else if (container !== undefined && decodeRecord(container)?.options.diskBytes !== undefined) {
+      if (keptName !== undefined) {
+        await keepDisk(context, id, { name: keptName, nowMs: Date.now(), owner: labels[LOG_OWNER_LABEL] });
+      } else if (container !== undefined && decodeRecord(container)?.options.diskBytes !== undefined) {
         // Delete the container's disk image now, to free its space at once. If the snapshot cannot be looked
         // up, skip this: removing the snapshot below deletes the image too, or reports the error.
         await context.ownDisks.deleteImage(await findSnapshot(context, id, signal).catch(() => []) ?? []);
@@ -148,14 +150,17 @@ async function createPlaceholderRecord(
   const { tasks } = await client.tasks.list({}, { signal });
   if (!tasks.some((task) => task.id === id)) return undefined;
   try {
-    const { container } = await client.containers.create({
-      container: {
-        id,
-        labels: recordLabels({ phase: "removing" }),
-        runtime: { name: "io.containerd.runc.v2" },
-        spec: anyJson(RUNTIME_SPEC_TYPE_URL, {}),
+    const { container } = await client.containers.create(
+      {
+        container: {
+          id,
+          labels: recordLabels({ phase: "removing" }),
+          runtime: { name: "io.containerd.runc.v2" },
+          spec: anyJson(RUNTIME_SPEC_TYPE_URL, {}),
+        },
       },
-    }, { signal });
+      { signal },
+    );
     return container;
   } catch (error) {
     if (error instanceof RuntimeError && error.code === "already-exists") {

@@ -373,6 +373,11 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     return [...this.#entries.values(), ...this.#removed].map(logOf);
   }
 
+  /** Does nothing, because the containers have no writable layers. */
+  removeKeptDisks(): Promise<void> {
+    return Promise.resolve();
+  }
+
   removeLogs(isUnwanted: (log: ContainerLog) => boolean): Promise<void> {
     this.#removed = this.#removed.filter((entry) => !isUnwanted(logOf(entry)));
     return Promise.resolve();

@@ -31,6 +31,7 @@ import {
   MAX_SOCKET_CONNECTIONS,
 } from "../../runtime/volumes/docker_sockets.ts";
 import { MAX_DETACHED_EXECS, MAX_EXECS } from "../../runtime/io/execs.ts";
+import { MAX_KEPT_DISKS } from "../../runtime/container/kept_disks.ts";
 import { MAX_ENDED_LOG_BYTES, MAX_ENDED_LOGS } from "../../runtime/io/log_retention.ts";
 import type { TestNode } from "../cluster/nodes.ts";
 import { type Call, deployments, type Input, type Limit, service, times } from "./limit.ts";
@@ -248,6 +249,7 @@ export const NODE_LIMITS: Limit[] = [
   { what: "rotations of its identity", value: MAX_ROTATIONS },
   { what: "logs of removed containers", value: MAX_ENDED_LOGS },
   { what: "size of these logs", value: MAX_ENDED_LOG_BYTES, unit: "bytes" },
+  { what: "kept files of replaced containers", value: MAX_KEPT_DISKS },
   { what: "proofs of workloads that it no longer runs", value: MAX_STOPPED_LOG_BYTES, unit: "bytes" },
   { what: "audit log", value: MAX_AUDIT_BYTES, unit: "bytes" },
   { what: "events", value: MAX_EVENT_FILE_BYTES, unit: "bytes" },

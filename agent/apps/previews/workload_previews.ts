@@ -12,6 +12,7 @@ import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import { isMirrored } from "../../storage/volumes/core/mirroring.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { keptDiskName } from "../../workloads/stopper.ts";
 import { blockerOf, refusal } from "../../scheduling/moves/cluster_moves.ts";
 import { UNUSED } from "../../scheduling/moves/mover.ts";
 import { NO_OTHER_COPY } from "../../scheduling/moves/unused_mirrors.ts";
@@ -60,6 +61,7 @@ export function workloadPreviews(
       return {
         notes: [
           `${nameOf(instance)} will move to ${target?.name ?? "another node"}, if there is enough capacity`,
+          ...filesLeftBehind([instance]),
         ],
         warnings: moveDowntime([instance]),
       };
@@ -105,6 +107,7 @@ export function workloadPreviews(
         notes: [
           `${node.name} will get no new workloads until you uncordon it`,
           ...sentence(moving, "will move to other nodes, if they have enough capacity"),
+          ...filesLeftBehind(moving),
           ...sentence(globals, "will stop, because replicas of global services do not move"),
           ...aboutVolumes(
             undefined,
@@ -151,6 +154,21 @@ function moveDowntime(moving: readonly ListedInstance[]): string[] {
     moving.filter((each) => volumesOf(each).length > 0),
     "will be down during the move, because a volume can be in use on only one node",
   );
+}
+
+/** Says what becomes of the files in the containers of workloads that leave one node. */
+function filesLeftBehind(moving: readonly ListedInstance[]): string[] {
+  const expiring = moving.filter(({ workload }) => workload.sourceRequest?.ttlSeconds);
+  const lasting = moving.filter((each) => !expiring.includes(each));
+  const files = "will leave behind all files outside volumes and bind mounts";
+  const deleted = sentence(expiring, `${files}. They are deleted, because of the time to live`);
+  if (lasting.length === 0) return deleted;
+  const [{ nodeName, workload: { id, generation } }] = lasting;
+  const place = `${lasting.length > 1 ? "snapshots such as" : "the snapshot"} ${
+    keptDiskName(id, generation)
+  }`;
+  const kept = `${nodeName} keeps them for a day in ${place}; "hypercore help move" says how to read them`;
+  return [...sentence(lasting, `${files}. ${kept}`), ...deleted];
 }
 
 /** Returns a sentence with the workloads as its subject, or none if there are no workloads. */

@@ -19,6 +19,7 @@ import { backUpConsistently, type BackupNode } from "../../storage/backups/consi
 import { type Participant, takePart } from "../../storage/backups/lockstep.ts";
 import { type Restic, ResticError, type ResticNode } from "../../storage/backups/restic.ts";
 import { volumeNames } from "../../spec/mounts.ts";
+import { staysUntilExpiry } from "../../spec/ttl.ts";
 import { groupWith } from "../../spec/service_groups.ts";
 import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
 import { deadlineOf, LateWork } from "./late_work.ts";
@@ -406,8 +407,10 @@ export class Uploader implements AsyncDisposable {
 /**
  * Returns whether a workload is saved in offsite backups, so that a recovery starts it. Replicas and jobs are
  * excluded because they are restored from their records. Workloads with the restart policy "no" are excluded
- * because they may have already done their work.
+ * because they may have already done their work, and those that stay until they expire because their files
+ * are not saved.
  */
-export function isRecoverable({ replica, job, restart }: VmSpawnRequest): boolean {
-  return replica === undefined && job === undefined && restart !== "no";
+export function isRecoverable(request: VmSpawnRequest): boolean {
+  const { replica, job, restart } = request;
+  return replica === undefined && job === undefined && restart !== "no" && !staysUntilExpiry(request);
 }

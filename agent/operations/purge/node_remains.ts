@@ -1,4 +1,4 @@
-/** Deletes what a purge finds in no record: each node's copies of builds, and its logs of removed workloads. */
+/** Deletes what a purge finds in no record: each node's copies of builds, and its logs and files of removed workloads. */
 
 import { type DeleteRemainsRequest, NodePurgeService } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
@@ -18,7 +18,7 @@ export interface NodeRemainsOptions {
   core: Pick<ClusterCore, "nodes" | "isMember">;
   network: Pick<PeerNetwork, "client">;
   apps: { store: Pick<AppStore, "names" | "releases"> };
-  engine: Pick<ContainerEngine, "removeLogs">;
+  engine: Pick<ContainerEngine, "removeLogs" | "removeKeptDisks">;
   images: Pick<Images, "list" | "remove">;
 }
 
@@ -72,9 +72,9 @@ export async function deleteLocalRemains(
   { apps, engine, images }: NodeRemainsOptions,
 ): Promise<void> {
   if (logs) {
-    await engine.removeLogs(({ name }) =>
-      ownersOfWorkload(name, apps.store).every((owner) => scopeCovers(scope, owner))
-    );
+    const isOfScope = ({ name }: { name: string }) =>
+      ownersOfWorkload(name, apps.store).every((owner) => scopeCovers(scope, owner));
+    await Promise.all([engine.removeLogs(isOfScope), engine.removeKeptDisks(isOfScope)]);
   }
   for (const { name } of await images.list()) {
     const repository = repositoryIn(scope, name);

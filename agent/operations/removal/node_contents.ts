@@ -8,6 +8,7 @@ import { pinnedDirectories } from "../../spec/directories.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { listedName, replicaName } from "../../spec/replica_name.ts";
 import { isOfGroup } from "../../spec/service_groups.ts";
+import { staysUntilExpiry } from "../../spec/ttl.ts";
 import { versionName } from "../../storage/images/image_records.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import { exchangeRecords, type RemovalContext } from "./context.ts";
@@ -78,6 +79,7 @@ export function kindOf(
 ): NodeContents["staying"][number]["kind"] | "active" {
   if (outcome !== undefined) return "ended";
   if (request.job !== undefined) return "job";
+  if (staysUntilExpiry(request)) return "expiring";
   if (request.replica?.isGlobal) return "global";
   if (phase !== "stopped") return "active";
   return request.replica === undefined ? "suspended" : "stopped";

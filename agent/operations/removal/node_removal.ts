@@ -7,6 +7,7 @@ import { Rendezvous } from "../../cluster/core/rendezvous.ts";
 import { TAG } from "../../cluster/core/tags.ts";
 import { onBehalfOf } from "../../rpc/principal.ts";
 import { sendUnused } from "../../scheduling/moves/unused_volumes.ts";
+import { stayText } from "../../spec/ttl.ts";
 import { versionName } from "../../storage/images/image_records.ts";
 import { actionForFile } from "../../storage/mirrors/core/steps.ts";
 import { copiesOf, loweredSince } from "../../storage/volumes/core/mirroring.ts";
@@ -111,6 +112,9 @@ export class NodeRemoval {
     const having = (...kinds: ReturnType<typeof kindOf>[]) =>
       manager.list().filter((each) => kinds.includes(kindOf(each)));
     yield* this.#await(() => having("job").map((job) => ({ text: `job ${nameOf(job)} to finish` })));
+    yield* this.#await(() =>
+      having("expiring").map((each) => ({ text: `${nameOf(each)} to end; ${stayText(each.record.request)}` }))
+    );
     // Wait until each application has recorded that its stopped replicas on this node are meant to stay
     // stopped. Otherwise, it would start them on other nodes.
     yield* this.#await(() =>
@@ -236,9 +240,10 @@ export class NodeRemoval {
         ({ holder }) => holder,
       )
     ) {
-      const { volumes } = await network.client(VolumeService, primary).list({}, {
-        signal: this.#call.signal,
-      });
+      const { volumes } = await network.client(VolumeService, primary).list(
+        {},
+        { signal: this.#call.signal },
+      );
       for (const { id, name } of mirrored) {
         const { copies = [], warnings = [] } = volumes.find((volume) => volume.id === id) ?? {};
         const { node, progress } = copies.findLast(({ state }) => state !== "in sync") ?? {};

@@ -25,7 +25,8 @@ import { dataPaths, howToLeave, pinnedDirectories } from "../../spec/directories
 import { MAX_GRACE_MS } from "../../spec/limits.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
-import { groupKey, type ServiceGroups } from "../../spec/service_groups.ts";
+import { groupKey, type ServiceDependencies, type ServiceGroups } from "../../spec/service_groups.ts";
+import { staysUntilExpiry, stayText } from "../../spec/ttl.ts";
 import type { Takeovers } from "../../storage/mirrors/takeovers.ts";
 import type { PeerServiceOptions } from "../placement/peer_service.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
@@ -66,7 +67,7 @@ export interface ClusterMovesOptions {
   placer: Placer;
   network: Pick<PeerNetwork, "peer" | "client">;
   locks: Locks;
-  apps: ServiceGroups;
+  apps: ServiceGroups & ServiceDependencies;
   local: Pick<LocalNode, "cordon" | "uncordon">;
   states: Pick<StateFetcher, "catchUp" | "refresh">;
   evictions: Pick<Evictions, "awaitRoutes" | "evict">;
@@ -86,6 +87,10 @@ export interface Movable {
   groupKey: string;
   /** The workload's application, service and slot. Absent for a standalone workload. */
   replica?: Replica;
+  /** The services of its application on which the workload depends, directly or indirectly. */
+  dependencies?: readonly string[];
+  /** Set if the workload stays on its node until its time to live has passed. Says until when. */
+  stay?: string;
 }
 
 /** A workload of a group that is being moved. */
@@ -238,6 +243,9 @@ export class ClusterMoves {
       restarts,
       groupKey: groupKey(id, sourceRequest?.replica, this.#options.apps),
       replica: sourceRequest?.replica,
+      dependencies: sourceRequest?.replica &&
+        this.#options.apps.dependenciesOf(sourceRequest.replica).map(({ service }) => service),
+      stay: staysUntilExpiry(sourceRequest) ? stayText(sourceRequest!) : undefined,
     };
   }
 
@@ -289,10 +297,7 @@ export class ClusterMoves {
       if (!awaitsSuccessor(workload) || takeovers.heldElsewhere(request).length === 0) return request;
       throw refusal(id, "precondition", "an interrupted move must first be finished or undone");
     }
-    const { request } = await network.peer(nodeId).fetchRequest({ id }, {
-      signal,
-      headers: onBehalfOf(by),
-    });
+    const { request } = await network.peer(nodeId).fetchRequest({ id }, { signal, headers: onBehalfOf(by) });
     if (request === undefined) {
       throw refusal(id, "not-found", "its configuration is unknown");
     }
@@ -312,26 +317,29 @@ export class ClusterMoves {
     const involved = new Set([nodeId]);
     // Clear the request's `node` field, which could otherwise bind the workload to the node that it is
     // leaving.
-    const { nodeId: placedOn, response } = await placer.place({ ...request, node: "" }, {
-      id,
-      generation: generation + 1,
-      createdAtMs,
-      restarts,
-      exclude: new Set([nodeId]),
-      to,
-      dataFrom: nodeId,
-      isMove: true,
-      isSetMember,
-      companions: groupMembersOf(companions),
-      groupMemberRequests: companions?.map(({ request }) => request),
-      minUptimeMs,
-      onTry(tried) {
-        involved.add(tried);
-        onTry(view.nodeName(tried));
+    const { nodeId: placedOn, response } = await placer.place(
+      { ...request, node: "" },
+      {
+        id,
+        generation: generation + 1,
+        createdAtMs,
+        restarts,
+        exclude: new Set([nodeId]),
+        to,
+        dataFrom: nodeId,
+        isMove: true,
+        isSetMember,
+        companions: groupMembersOf(companions),
+        groupMemberRequests: companions?.map(({ request }) => request),
+        minUptimeMs,
+        onTry(tried) {
+          involved.add(tried);
+          onTry(view.nodeName(tried));
+        },
+        signal,
+        by,
       },
-      signal,
-      by,
-    }).catch(async (error) => {
+    ).catch(async (error) => {
       // The move has failed. Fetch the latest states of the nodes involved, because gossip may not have
       // reported yet that the new instance is gone, or that the workload was stopped.
       if (!signal.aborted) await Promise.all(involved.values().map((each) => this.#catchUp(each)));
@@ -589,13 +597,15 @@ export class ClusterMoves {
    */
   async evict(
     { id, nodeId }: Pick<Movable, "id" | "nodeId">,
-    { generation, remainingNodeId = "", signal, by }: MoveOptions & {
+    { generation, remainingNodeId = "", reason = "", signal, by }: MoveOptions & {
       generation: number;
       remainingNodeId?: string;
+      /** Why another instance has replaced this one. If it is given, the instance's files are kept for a day. */
+      reason?: string;
     },
   ): Promise<boolean> {
     const { nodeId: selfId, core, view, network, identity } = this.#options;
-    const request = { id, generation: BigInt(generation), remainingNodeId };
+    const request = { id, generation: BigInt(generation), remainingNodeId, reason };
     if (nodeId !== selfId) {
       const command = { call: "PeerService/Evict", id, generation, to: nodeId } as const;
       const signed = { ...onBehalfOf(by), ...signCommand(identity, command, Date.now()) };
@@ -610,7 +620,7 @@ export class ClusterMoves {
       );
       return stopped || core.isStopped(id);
     }
-    await this.#options.evictions.evict(request);
+    await this.#options.evictions.evict({ ...request, replaced: reason || undefined });
     return core.isStopped(id);
   }
 
@@ -631,6 +641,7 @@ export class ClusterMoves {
 export function blockerOf(
   { nodeName, workload: { sourceRequest, status } }: ListedInstance,
 ): string | undefined {
+  if (staysUntilExpiry(sourceRequest)) return stayText(sourceRequest!);
   if (status === "stopped") return `it is stopped; "hypercore start" it first`;
   if (sourceRequest?.job !== undefined) return "it is a job, which would run twice";
   if (sourceRequest?.replica?.isGlobal) return "its service is global, and has a replica on each node";

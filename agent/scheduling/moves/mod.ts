@@ -20,6 +20,7 @@ import type { Adopters } from "../placement/local_node.ts";
 import type { Placement } from "../placement/mod.ts";
 import { peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
+import type { ServiceDependencies } from "../../spec/service_groups.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { ClusterMoves } from "./cluster_moves.ts";
@@ -102,7 +103,7 @@ export interface MovesOptions extends Pick<UnusedMirrorsOptions, "volumes" | "gr
   network: PeerNetwork;
   manager: WorkloadManager;
   placement: Placement;
-  apps: ExplicitMovesOptions["apps"] & UnusedMirrorsOptions["apps"] & Adopters;
+  apps: ExplicitMovesOptions["apps"] & UnusedMirrorsOptions["apps"] & Adopters & ServiceDependencies;
   volumeRecords: ExplicitMovesOptions["volumeRecords"];
   otherMembers: SetMovesOptions["otherMembers"];
   takeovers: StrandedWorkloadsOptions["takeovers"];

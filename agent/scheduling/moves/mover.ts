@@ -7,6 +7,7 @@ import { type Lock, waitForLock } from "../../cluster/state/locks.ts";
 import { MIN_UPTIME_MS } from "../../spec/limits.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
+import { MOVED } from "../../workloads/stopper.ts";
 import {
   type ClusterMoves,
   type Member,
@@ -19,6 +20,7 @@ import {
   type Target,
   type TargetNode,
 } from "./cluster_moves.ts";
+import { nextToMove } from "./core/drain_order.ts";
 import type { SetMoves } from "./set_moves.ts";
 
 /** Maximum number of concurrent moves in a drain that are copying data or starting a container. */
@@ -227,6 +229,7 @@ export class Mover {
       const isStopped = await this.#cluster.evict(workload, {
         generation,
         remainingNodeId: node.id,
+        reason: MOVED,
         signal,
         by,
       });
@@ -273,7 +276,7 @@ export class Mover {
     for (const id of unused) yield { id, step: "failed", detail: UNUSED };
   }
 
-  /** Moves all workloads off a node that is already cordoned; see {@linkcode drain}. */
+  /** Moves all workloads off a node that is already cordoned, dependencies first; see {@linkcode drain}. */
   async *moveAll(nodeId: string, options: MoveAllOptions): AsyncGenerator<MoveStep> {
     const found = new Set<string>();
     // The groups that have yet to move. The workloads of a group move together.
@@ -287,6 +290,7 @@ export class Mover {
     };
     look();
     const running = new Map<AsyncGenerator<MoveStep>, Promise<NextStep>>();
+    const groups = new Map<AsyncGenerator<MoveStep>, Movable[]>();
     // The moves that count towards the concurrency limit. A move that only waits for its new instance to
     // become healthy does not count.
     const placing = new Set<AsyncGenerator<MoveStep>>();
@@ -296,8 +300,12 @@ export class Mover {
     try {
       while (waiting.length > 0 || running.size > 0) {
         options.signal.throwIfAborted();
-        while (placing.size < MOVES_AT_ONCE && waiting.length > 0) {
-          const move = this.#moveOff(nodeId, waiting.shift()!, options);
+        while (placing.size < MOVES_AT_ONCE) {
+          const group = nextToMove(waiting, [...groups.values()]);
+          if (group === undefined) break;
+          waiting.splice(waiting.indexOf(group), 1);
+          const move = this.#moveOff(nodeId, group, options);
+          groups.set(move, group);
           placing.add(move);
           advance(move);
         }
@@ -305,6 +313,7 @@ export class Mover {
         if (result.done || result.value.step === "started") placing.delete(move);
         if (result.done) {
           running.delete(move);
+          groups.delete(move);
           // Look for further workloads on the node once all known ones have moved. Workloads that were
           // starting when the node was cordoned appear late.
           if (running.size === 0 && waiting.length === 0) look();
@@ -492,11 +501,10 @@ class GroupMove {
   /** Removes the instance of one of the moving workloads from a node, and waits until that is done. */
   async #evict({ id }: Member, nodeId: string): Promise<void> {
     const { signal } = new AbortController();
-    await this.#cluster.evict({ id, nodeId }, {
-      generation: Number.MAX_SAFE_INTEGER,
-      signal,
-      by: this.#options.by,
-    });
+    await this.#cluster.evict(
+      { id, nodeId },
+      { generation: Number.MAX_SAFE_INTEGER, signal, by: this.#options.by },
+    );
   }
 }
 

@@ -267,3 +267,23 @@ Deno.test("a drain leaves a member whose stateful set stays unhealthy, and a mov
   );
   assert.equal((await move()).at(-1)!.step, "moved");
 });
+
+Deno.test("a drain moves a replica after its dependencies, and moves replicas that are in a cycle", async () => {
+  const drained = async (needs: Record<string, string[]>) => {
+    const all = Object.entries(needs).map(([service, dependencies]): Movable => {
+      const replica = create(ReplicaSchema, { application: "book", service });
+      return { ...WEB, id: service, groupKey: service, replica, dependencies };
+    });
+    const { drain } = scene(() => ({ id: "a", name: "name-a" }), {
+      on: () => all,
+      find: (id) => all.find((each) => each.id === id)!,
+    });
+    const steps = (await drain()).filter(({ step }) => step === "placing" || step === "moved");
+    return steps.map(({ id, step }) => `${id} ${step}`).join(", ");
+  };
+  assert.equal(
+    await drained({ web: ["db", "elsewhere"], db: [], mail: [] }),
+    "db placing, mail placing, db moved, mail moved, web placing, web moved",
+  );
+  assert.equal(await drained({ a: ["b"], b: ["a"] }), "a placing, a moved, b placing, b moved");
+});

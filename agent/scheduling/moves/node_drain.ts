@@ -1,4 +1,4 @@
-import { AbortScope } from "../../../runtime/lib/async.ts";
+import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { Channel } from "../../../runtime/lib/channel.ts";
 import { cannot, reasonOf, type RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -19,6 +19,9 @@ export const DRAIN_RETRY = { firstMs: 10_000, maxMs: 300_000 };
  * must not be repeated for ever while nobody is watching.
  */
 export const MAX_FAILED_STARTS = 3;
+
+/** How often a client's drain looks at the workloads whose expiry it awaits, in milliseconds. */
+const EXPIRY_POLL_MS = 1_000;
 
 const MOVING: MoveDelay = { reason: "the move is in progress", isBlocked: false };
 const UNFINISHED_MOVE: MoveStep = {
@@ -73,8 +76,8 @@ export class NodeDrain implements AsyncDisposable {
 
   /**
    * Cordons this node and stores the drain. Then yields the steps of one round, which reports each workload
-   * and volume that stays as "failed". `signal` ends only the reporting. Throws `precondition` if the node is
-   * uncordoned meanwhile.
+   * and volume that cannot move as "failed". If there is none, waits for the workloads that stay until they
+   * expire. `signal` ends only the reporting. Throws `precondition` if the node is uncordoned meanwhile.
    */
   async *request(drain: StoredDrain, signal: AbortSignal): AsyncGenerator<MoveStep> {
     checkUptime(drain);
@@ -82,12 +85,41 @@ export class NodeDrain implements AsyncDisposable {
     const client = new Channel<MoveStep>("the drain");
     this.#clients.add(client);
     this.#requested.abort();
+    using scope = new AbortScope([signal, this.#closing.signal, this.#options.local.uncordoned]);
+    let hasFailed = false;
     try {
-      for await (const step of client.read(signal)) yield { ...step, isStored: true };
+      for await (const step of client.read(signal)) {
+        hasFailed ||= step.step === "failed";
+        yield { ...step, isStored: true };
+      }
       signal.throwIfAborted();
+      for await (const step of this.#awaitExpiry({ isOnce: hasFailed, signal: scope.signal })) {
+        yield { ...step, isStored: true };
+      }
     } finally {
       this.#clients.delete(client);
     }
+  }
+
+  /**
+   * Reports until when each workload with a time to live stays, and again after an extension. Returns when
+   * they are gone or, with `isOnce`, after the first report.
+   */
+  async *#awaitExpiry(
+    { isOnce, signal }: { isOnce: boolean; signal: AbortSignal },
+  ): AsyncGenerator<MoveStep> {
+    for (let before = new Map<string, string>();; await sleep(EXPIRY_POLL_MS, signal)) {
+      const stays = this.#stays();
+      for (const [id, detail] of stays) if (before.get(id) !== detail) yield { id, step: "waiting", detail };
+      for (const id of before.keys()) if (!stays.has(id)) yield { id, step: "stopped" };
+      if (isOnce || stays.size === 0) return;
+      before = stays;
+    }
+  }
+
+  /** Returns until when the workloads with a time to live stay, by workload id. */
+  #stays(): Map<string, string> {
+    return new Map(this.#remaining().flatMap(({ id, stay }) => stay === undefined ? [] : [[id, stay]]));
   }
 
   async #run(): Promise<void> {
@@ -128,7 +160,9 @@ export class NodeDrain implements AsyncDisposable {
     using scope = new AbortScope([this.#closing.signal, local.uncordoned]);
     const before = new Map(this.#remaining().map(({ id, generation }) => [id, generation]));
     const started = new Set<string>(), failed = new Set<string>();
-    const except = new Set(before.keys().filter((id) => this.#hasFailedTooOften(id)));
+    const stays = this.#stays();
+    const except = new Set(before.keys().filter((id) => stays.has(id) || this.#hasFailedTooOften(id)));
+    for (const [id, reason] of stays) this.#delays.set(id, { reason, isBlocked: false });
     this.#delayAll("it waits for other moves");
     // If a shutdown cancels a move, keep the new instance, because the old instance stops with this machine.
     const moving = { ...drain, except, signal: scope.signal, keepsNewInstance: () => local.isClosed };

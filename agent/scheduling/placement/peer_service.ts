@@ -80,7 +80,7 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
     async evict(request, context) {
       const { id, generation } = request;
       signedCalls.require({ call: "PeerService/Evict", id, generation: Number(generation) }, context);
-      await options.evictions.evict(request);
+      await options.evictions.evict({ ...request, replaced: request.reason || undefined });
       return { stopped: core.isStopped(id) };
     },
     checkInstance: ({ id }) => ({ presence: options.evictions.presenceOf(id) }),

@@ -4,7 +4,7 @@ import { retry } from "../../../runtime/lib/retry.ts";
 import type { WorkloadContext } from "../context.ts";
 import { givenLabels } from "../labels.ts";
 import { endRun } from "../interruptions.ts";
-import { stopWorkload } from "../stopper.ts";
+import { MOVED, stopWorkload } from "../stopper.ts";
 import type { Hold, Successor, Workload } from "../workload.ts";
 import { usersOfAny, volumesOf } from "../workload_volumes.ts";
 
@@ -161,7 +161,7 @@ export function giveWorkload(
       context.background(
         "cannot remove the old container of a workload that has moved, will retry",
         each.id,
-        () => stopWorkload(context, each),
+        () => stopWorkload(context, each, { replaced: MOVED }),
       );
     }
     return true;

@@ -42,7 +42,7 @@ export async function cordon(
 
 /**
  * Runs `hypercore node drain NODE`. Follows the node's first attempt to move each workload, and exits with 1
- * if a workload or volume stays. An interrupt ends the command, but not the drain.
+ * if a workload or volume cannot move. Otherwise waits for the workloads that stay until they expire. An interrupt ends the command, but not the drain.
  */
 export async function drain(node: string, options: MoveOptions, io: Io): Promise<number> {
   const api = connectApi(options, io);
@@ -88,9 +88,17 @@ export async function move(given: string, options: MoveOptions & { to?: string }
   const id = requireId(await resolveName(given, { options, io }));
   const api = connectApi(options, io);
   const request = { id, to: options.to ?? "", minUptimeMs: options.minUptime };
-  const stream = api.client(ClusterAdminService).move(request, { timeoutMs: 0 });
+  // The move itself says best why it is rejected, so the preview is printed with its first step.
+  let preview = await api.client(PreviewService).move({ id, to: request.to }).catch(() => undefined);
+  async function* steps() {
+    for await (const step of api.client(ClusterAdminService).move(request, { timeoutMs: 0 })) {
+      if (preview !== undefined) await printPreview(preview, io);
+      preview = undefined;
+      yield step;
+    }
+  }
   return follow(
-    stream,
+    steps(),
     { action: `Cannot move "${id}"`, done: `Moved "${id}".`, api, json: options.json },
     io,
   );

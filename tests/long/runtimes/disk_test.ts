@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { containerdVersions } from "../../support/containerd_versions.ts";
 import { snapshotKey } from "../../../runtime/container/context.ts";
+import { formatLogOwner, LOG_OWNER_LABEL } from "../../../runtime/contract/logs.ts";
 import { KEEP_DISK_LABEL, KEPT_DISK_MS } from "../../../runtime/engine.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { keepDisk, MAX_KEPT_DISKS, removeKeptDisks } from "../../../runtime/container/kept_disks.ts";
@@ -198,6 +199,24 @@ Deno.test("a kept disk is readable if the agent was killed while storing it", as
     const lower = options.find((option) => option.startsWith("lowerdir="))!.slice("lowerdir=".length);
     assert.equal(await Deno.readTextFile(`${lower.split(":")[0]}/row`), content);
   }
+});
+
+Deno.test("the kept disks of one owner are deleted on request", async () => {
+  const bench = await sharedBench();
+  const keep = async (name: string) => {
+    const id = bench.id();
+    await bench.engine.create(bench.spec(id));
+    const owner = formatLogOwner({ name, applicationId: "" });
+    await bench.engine.setLabels(id, { [KEEP_DISK_LABEL]: `kept-${name}`, [LOG_OWNER_LABEL]: owner });
+    await bench.engine.remove(id, { graceMs: 0 });
+  };
+  const stat = (key: string) => bench.client.snapshots.stat({ snapshotter: "overlayfs", key });
+  for (const name of ["acme", "other"]) await keep(name);
+  await bench.engine.removeKeptDisks(({ name }) => name === "acme");
+  await assert.rejects(stat("kept-acme"), { code: "not-found" });
+  await stat("kept-other");
+  await bench.engine.removeKeptDisks(() => true);
+  await assertClean(bench, "the kept disks were deleted");
 });
 
 Deno.test("rule 8: the number of kept disks is limited; the oldest are deleted first", async () => {

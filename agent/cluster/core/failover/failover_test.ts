@@ -382,14 +382,17 @@ Deno.test("a crash-looping agent loses a mirrored workload only if that is down"
       start(bench, "a", [mirrored(status)]);
       bench.advance(5_000);
     }
-    assert.deepEqual([started(bench), bench.seen("b", "relieve").length], [
-      [],
-      Number(status === "backing-off"),
-    ]);
+    assert.deepEqual(
+      [started(bench), bench.seen("b", "relieve").length],
+      [[], Number(status === "backing-off")],
+    );
   }
 });
 
-const expiring = (expiresAtMs: number) => withSecret({ ttlSeconds: 60, expiresAtMs: BigInt(expiresAtMs) });
+const expiring = (expiresAtMs: number) => ({
+  ...withSecret({ ttlSeconds: 60, expiresAtMs: BigInt(expiresAtMs), mounts }),
+  mirrored: true,
+});
 
 Deno.test("a workload fails over with the time to live of its latest extension", () => {
   const bench = cluster([expiring(START_MS + 2_000)]);
@@ -412,11 +415,12 @@ Deno.test("an expired workload of a failed node is removed instead of reschedule
   }
 });
 
-Deno.test("a workload that cannot fail over stays listed until it expires", () => {
+Deno.test("rule 4j: a workload with a time to live and no volume does not fail over, and is listed until it expires", () => {
   const expiresAtMs = BigInt(START_MS + 120_000);
-  const bench = cluster([withSecret({ ttlSeconds: 120, expiresAtMs, restart: "no" })]);
+  const bench = cluster([withSecret({ ttlSeconds: 120, expiresAtMs })]);
   fail(bench, "a");
   bench.advance(118_000);
+  assert.deepEqual(started(bench), []);
   assert.equal(bench.cores.get("b")!.isStopped(ID), false);
   bench.advance(30_000);
   assert.equal(bench.cores.get("b")!.isStopped(ID), true);

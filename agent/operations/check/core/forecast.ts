@@ -24,6 +24,7 @@ import {
 } from "../../../storage/volumes/core/mirroring.ts";
 import { type Absence, decideFailover, type FailoverDecision } from "../../../spec/failover.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
+import { staysUntilExpiry } from "../../../spec/ttl.ts";
 import { canHaveCopy } from "./lost_copies.ts";
 import {
   backupCommand,
@@ -117,7 +118,11 @@ export class Forecast {
     const running = snapshot.workloads.filter(({ nodeId = "" }) =>
       snapshot.nodes.get(nodeId)?.life === "live"
     );
-    this.#byNode = Map.groupBy(running, ({ nodeId }) => nodeId);
+    // A sandbox is meant to end with its node, unless it writes to a directory there.
+    const lasting = running.filter(({ state, request }) =>
+      !staysUntilExpiry(state.sourceRequest) || writtenDirectories(request).length > 0
+    );
+    this.#byNode = Map.groupBy(lasting, ({ nodeId }) => nodeId);
     for (const workload of running) {
       const service = serviceOf(workload);
       if (service === undefined || !isServing(workload.state)) continue;
@@ -535,6 +540,8 @@ function ownBlocker(
       return { reason: tieText(request.homeTie!), remedy: HOW_TO_UNTIE };
     case "named-node":
       return onlyOn(failover.node);
+    case "time-to-live":
+      return { reason: "it has a time to live and no volume", remedy: "remove it, and spawn another one" };
     case "restart-no":
       return { reason: `its restart policy is "no"`, remedy: "choose another restart policy" };
     case "writes-share":

@@ -149,6 +149,7 @@ const BLOCKERS: Partial<Record<Outcome, string>> = {
   "global-service": "each node has its own replica",
   "home-tie": "it depends on that machine",
   "named-node": "it is bound to that node",
+  "time-to-live": "it has a time to live, and its files are on that node",
   "restart-no": `its restart policy is "no"`,
   "agent-stopped": "the node was stopped on purpose",
   "respawn-off": "the setting respawn-on-node-failure is off",

@@ -4,6 +4,7 @@ import { isNameWithTime } from "../../../../runtime/volumes/names.ts";
 import { commonTimes } from "../../../storage/backups/catalog.ts";
 import { isMajority } from "../../../cluster/core/rank.ts";
 import { howToLeave, namedNode, pinnedDirectories } from "../../../spec/directories.ts";
+import { staysUntilExpiry } from "../../../spec/ttl.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { exclusiveShares } from "../../../spec/shares.ts";
 import { isReplaced } from "../../../storage/volumes/core/epochs.ts";
@@ -490,6 +491,9 @@ function blockerOf({ request, isComplete, directoryOwner }: WorkloadInfo): strin
   if (request.homeTie !== undefined) return `${request.homeTie.reason}; ${again} on its new home node`;
   if (node !== undefined) return `it may run only on ${node}; ${again} for another node`;
   if (anonymous !== undefined) return `its anonymous volume ${anonymous} is gone; ${again}`;
+  if (staysUntilExpiry(request)) {
+    return `it has a time to live, and its files were on the lost node; ${again}`;
+  }
   if (request.restart === "no" && request.replica === undefined) return `its restart policy is "no"`;
   if (!isComplete) return `no other node has its configuration; ${again}`;
 }

@@ -88,6 +88,7 @@ export interface RemovalPlan {
 
 const ENDINGS = {
   job: "is a job, and the removal waits until it has finished",
+  expiring: "has a time to live and no volume, and the removal waits until it has expired or is removed",
   global: "stops without a replacement, because its service runs one replica on each node",
   stopped: `stays stopped, and gets a new container at "hypercore start"`,
   ended: "has exited, and is deleted with its log",
@@ -315,9 +316,11 @@ function planData({ changes, obstacles }: RemovalPlan, { snapshot, own, self, ot
   const isRunnable = others.some(({ tags }) => tags[TAG.arch] === self.tags[TAG.arch]);
   for (const name of new Set(own.images.map(({ imageRef }) => imageRef))) {
     if (isRunnable) changes.push(`image ${name} is kept on another node`);
-    else {obstacles.push(
+    else {
+      obstacles.push(
         `no other node has the CPU architecture of image ${name}; add such a node, or delete the image with "${commandLine`hypercore image remove ${name}`}" on ${self.name}`,
-      );}
+      );
+    }
   }
 }
 

@@ -845,7 +845,8 @@ export type EvictRequest = Message<"hypercore.v1.EvictRequest"> & {
   graceMs?: number | undefined;
 
   /**
-   * Why the instance is evicted, for the log.
+   * Why another instance has replaced this one. If set, the callee keeps the instance's writable layer for a
+   * day.
    *
    * @generated from field: string reason = 4;
    */
