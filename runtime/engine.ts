@@ -158,6 +158,11 @@ export interface ContainerEngine extends AsyncDisposable {
   wasFenced(id: string): Promise<boolean>;
   /** Returns whether a running container listens on a TCP or UDP socket, other than on loopback. */
   isListening(container: ContainerInfo, options: { signal: AbortSignal }): Promise<boolean>;
+  /**
+   * Returns what a container may have done to data since its creation, which needs {@linkcode
+   * CreateOptions.footprint}. Can be slow, because it visits the files of the writable mounts.
+   */
+  footprint(id: string, options?: { signal?: AbortSignal }): Promise<Footprint>;
   /** Replaces a container's network rules. The new rules apply immediately and after restarts. `undefined` removes all rules. */
   setNetworkRules(id: string, rules: NetworkRules | undefined): Promise<void>;
   /**
@@ -325,6 +330,16 @@ export interface CreateOptions {
    * prevents the start.
    */
   checkShare?: (share: { target: string; path: string }, signal: AbortSignal) => Promise<void>;
+  /** Whether to keep track of the container's footprint, and if so, whether of its connections too. Only for `create`. */
+  footprint?: { watchesPeers: boolean };
+}
+
+/** What a container may have done to data since its creation. */
+export interface Footprint {
+  /** True only if it is certain that nothing in the container's writable mounts has changed. */
+  areFilesUnchanged: boolean;
+  /** What has accepted a TCP connection from the container, other than over loopback. Absent if that is unknown. */
+  peers?: string[];
 }
 
 export interface RestartOptions extends CreateOptions {

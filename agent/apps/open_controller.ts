@@ -51,8 +51,7 @@ export function openController(
       placer,
       checkReplacement: (replacement) =>
         checkReplacement({ nodeId, local, network, identity, log }, replacement),
-      stopInPlace: (instance, { by }): Promise<void> =>
-        replicaStops.control(instance, { verb: "suspend", by, signal }),
+      control: (instance, call): Promise<void> => replicaStops.control(instance, { ...call, signal }),
       moves,
       states,
       calls: workloadCalls,

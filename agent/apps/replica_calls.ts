@@ -1,6 +1,9 @@
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
+import type { Footprint } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { SEARCH_MS } from "../../runtime/volumes/file_mark.ts";
 import type { ClusterCalls } from "../calls/cluster_calls.ts";
+import type { ListedInstance } from "../cluster/core/reads.ts";
 import { NO_TIMEOUT } from "../cluster/peer/client.ts";
 import type { PeerNetwork } from "../cluster/peer/network.ts";
 import type { CoreDriver } from "../cluster/state/core_driver.ts";
@@ -21,6 +24,8 @@ export interface WorkloadCalls {
   ): Promise<unknown>;
   /** Returns the last `tail` lines of a workload's log. */
   logs(id: string, options: { tail: number; signal: AbortSignal }): Promise<string>;
+  /** Returns what a replica's container may have done to data. Throws if its node cannot be asked. */
+  footprint(instance: ListedInstance): Promise<Footprint>;
   removeVolume(volume: { name: string; nodeId: string }, options: OnBehalf): Promise<unknown>;
 }
 
@@ -56,13 +61,22 @@ export function replicaCalls(
       }
     },
     logs: (id, options) => calls.logs(id, options),
+    async footprint({ nodeId, workload: { id } }) {
+      if (nodeId === selfId) return await manager.footprint(id, signal);
+      const { areFilesUnchanged, peers, arePeersKnown } = await network.peer(nodeId).readFootprint(
+        { id },
+        { signal, timeoutMs: 2 * SEARCH_MS },
+      );
+      return { areFilesUnchanged, peers: arePeersKnown ? peers : undefined };
+    },
     async removeVolume({ name, nodeId }, { by }) {
       if (nodeId === selfId) await manager.removeVolume(name);
-      else {await network.client(VolumeService, nodeId).remove({ name }, {
-          signal,
-          timeoutMs: NO_TIMEOUT,
-          headers: onBehalfOf(by),
-        });}
+      else {
+        await network.client(VolumeService, nodeId).remove(
+          { name },
+          { signal, timeoutMs: NO_TIMEOUT, headers: onBehalfOf(by) },
+        );
+      }
     },
   };
 }

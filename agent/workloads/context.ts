@@ -106,6 +106,7 @@ export interface WorkloadManagerOptions {
 export interface HigherSubsystems {
   readonly cluster?: WorkloadCluster;
   readonly apps?: WorkloadApps;
+  readonly discovery?: { readonly directory: { ownersOf(address: string): string[] } };
   readonly storage?: {
     /** Throws `precondition` if the image of a request is not for this node's CPU. */
     checkPlatform(request: VmSpawnRequest): Promise<void>;

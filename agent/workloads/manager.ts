@@ -1,7 +1,7 @@
 import { untilAborted } from "../../runtime/lib/async.ts";
 import type { BackupPolicy, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { PreviewRequest, PreviewResponse } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import type { ContainerEngine, CreateOptions } from "../../runtime/engine.ts";
+import type { ContainerEngine, CreateOptions, Footprint } from "../../runtime/engine.ts";
 import { cannot, RuntimeError } from "../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../runtime/volumes/generated_names.ts";
 import type { VolumeFilter } from "../../runtime/volumes/mod.ts";
@@ -111,6 +111,16 @@ export class WorkloadManager implements AsyncDisposable {
    */
   preview(request: PreviewRequest, pendingGrants?: readonly string[]): Promise<PreviewResponse> {
     return preview(this.#context, request, pendingGrants);
+  }
+
+  /** Returns the footprint of a replica's container. Peers that are services of the cluster appear as "APP/SERVICE". */
+  async footprint(id: string, signal: AbortSignal): Promise<Footprint> {
+    const { engine, later: { discovery } } = this.#context.options;
+    const { areFilesUnchanged, peers } = await engine.footprint(id, { signal });
+    return {
+      areFilesUnchanged,
+      peers: discovery && peers?.flatMap((peer) => discovery.directory.ownersOf(peer)),
+    };
   }
 
   /** Returns those of the given workloads that listen on a socket; see {@linkcode findListeners}. */

@@ -300,11 +300,16 @@ async function createContainer(
   });
   const labels = { ...encodeLabels(record, labelCipher), ...filterLabels(context, workload) };
   const start = async () =>
-    await engine.create({ ...given, labels }, {
-      ...options,
-      ...await rejectSecondServer(context, record.request),
-      ...(declared !== undefined && { mountDeclared: (targets) => declared.mount(targets) }),
-    });
+    await engine.create(
+      { ...given, labels },
+      {
+        ...options,
+        ...await rejectSecondServer(context, record.request),
+        // A later generation has had a container before, so its footprint would be incomplete.
+        footprint: record.generation === 1 ? record.request.replica : undefined,
+        ...(declared !== undefined && { mountDeclared: (targets) => declared.mount(targets) }),
+      },
+    );
   try {
     return await startJoined(context, workload, { start, permit });
   } catch (error) {

@@ -18,6 +18,7 @@ import type { UserNamespaces } from "../userns/mod.ts";
 import type { VirtualMachines } from "../vm/mod.ts";
 import type { ContainerMounts } from "../volumes/container_mounts.ts";
 import type { DirectoryMounts } from "../volumes/directory_mounts.ts";
+import type { Footprints } from "./footprints.ts";
 import type { OwnDisks } from "./own_disks.ts";
 import { findInitProcess } from "../kernel/processes.ts";
 
@@ -66,6 +67,7 @@ export interface EngineContext {
   mounts: Pick<ContainerMounts, "prepare" | "writableVolumes" | "requireMounted">;
   folders: Pick<DirectoryMounts, "of" | "split" | "isNeeded" | "needsFilter" | "check" | "mount">;
   ownDisks: OwnDisks;
+  footprints: Footprints;
   userNamespaces: Pick<
     UserNamespaces,
     "obstacle" | "mountDir" | "namespaceFile" | "mapIds" | "mount" | "release" | "owners"

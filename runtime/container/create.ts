@@ -75,7 +75,7 @@ export class Creation {
   #ownMounts: PreparedMounts | undefined;
   #files: MountedFiles | undefined;
   #shares: AsyncDisposable | undefined;
-  #attaching!: Promise<unknown>;
+  #attaching!: Promise<ContainerNetwork>;
   #network!: Reachable;
   #inherited: Partial<ContainerSpec> = {};
   #namespace: TaskNamespace | undefined;
@@ -394,13 +394,23 @@ export class Creation {
     await endTask(this.#context, id, { stopSignal: this.#record.stopSignal, graceMs: 0 });
     // If containerd was killed in the meantime, the shim that it started is orphaned and must be killed here.
     await killOrphanedProcesses(this.#context, id);
+    this.#context.footprints.forget(id);
   }
 
   async #start(signal: AbortSignal): Promise<void> {
     const { id } = this.#spec;
     // Wait until the container's network is set up, because its process must not start before the network's
     // isolation rules apply.
-    await this.#attaching;
+    const network = await this.#attaching;
+    const { footprints } = this.#context;
+    const { footprint } = this.#options;
+    if (footprint) {
+      await footprints.begin(this.#spec, {
+        watchesPeers: footprint.watchesPeers,
+        mounts: this.#ownMounts!.mounts,
+      });
+    }
+    footprints.follow(id, network);
     const starting = startTask(this.#context, id, signal).then((pid) => this.#pid = pid);
     // Wait for a virtual machine to boot before connecting its I/O. While it boots, the container must not be
     // listed as running, and the timeout for a client to attach must not run.

@@ -23,6 +23,7 @@ import type {
   CreateOptions,
   EngineHealth,
   ExecOptions,
+  Footprint,
   FoundLog,
   GarbageReport,
   LogOptions,
@@ -56,6 +57,7 @@ import {
 import { Creation } from "./create.ts";
 import { diskUsage, NodeDisks } from "./disk_usage.ts";
 import { wasFenced } from "./fence.ts";
+import { Footprints } from "./footprints.ts";
 import { collectGarbage, Leftovers } from "./garbage.ts";
 import { TaskMetrics } from "./metrics.ts";
 import { inDifferentNetworkNamespaces } from "./network_modes.ts";
@@ -83,7 +85,7 @@ import { measureContainers } from "./usage.ts";
 /** Maximum length of a container id in containerd. */
 export const MAX_ID_LENGTH = 76;
 
-export interface ContainerdEngineOptions extends Omit<EngineContext, "metrics" | "onLeft"> {
+export interface ContainerdEngineOptions extends Omit<EngineContext, "metrics" | "onLeft" | "footprints"> {
   /** Whether the agent runs a private containerd. False if it uses an existing containerd. */
   isPrivate: boolean;
   /** Directory with the volumes and logs. */
@@ -123,7 +125,7 @@ export class ContainerdEngine implements ContainerEngine {
     this.#disk = new NodeDisks(options, options.dataDir);
     this.dockerSockets = options.dockerSockets;
     this.files = new ContainerFiles(options);
-    this.#context = { ...options, metrics: this.#metrics, onLeft };
+    this.#context = { ...options, metrics: this.#metrics, footprints: new Footprints(), onLeft };
     this.#pauseCleanup = new PauseCleanupProcesses(client);
     this.#leftovers = new Leftovers({ client, collect: () => this.collectGarbage(), log });
   }
@@ -287,6 +289,10 @@ export class ContainerdEngine implements ContainerEngine {
 
   isListening(container: ContainerInfo, { signal }: { signal: AbortSignal }): Promise<boolean> {
     return isListening(container, { engine: this, namespace: this.#context.client.namespace, signal });
+  }
+
+  footprint(id: string, options?: { signal?: AbortSignal }): Promise<Footprint> {
+    return this.#context.footprints.read(id, options);
   }
 
   async metrics(id: string, options: MetricsOptions = {}): Promise<ContainerMetrics> {
@@ -474,6 +480,7 @@ export class ContainerdEngine implements ContainerEngine {
     await this.#mutex.idle();
     await this.#pauseCleanup[Symbol.asyncDispose]();
     this.#counters[Symbol.dispose]();
+    this.#context.footprints[Symbol.dispose]();
   }
 
   /** Runs an operation on a container while its id is locked. Converts all errors to RuntimeErrors. */

@@ -44,6 +44,7 @@ export async function removeContainer(
       await findContainer(context, id, signal) ?? await createPlaceholderRecord(context, id, signal),
     { signal, absenceMs },
   );
+  context.footprints.forget(id);
   let detaching: Promise<void> | undefined;
   const detach = () => detaching ??= step("network", () => network.detach(id));
   if (container !== undefined) {

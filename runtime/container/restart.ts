@@ -319,6 +319,7 @@ class Restart {
 
   async #start(signal: AbortSignal): Promise<void> {
     const { id } = this.#container;
+    this.#context.footprints.follow(id, this.#network);
     await allDone([
       !this.#options.isPrepared &&
       startTask(this.#context, id, signal),

@@ -15,7 +15,6 @@ import {
   ipamPlugin,
   NETWORK_NAME,
   NoAddressError,
-  type VethLink,
   vethLink,
   withInterfaces,
 } from "./cni.ts";
@@ -273,7 +272,7 @@ export class Attachments implements Network {
 
   #container(
     { id, firstHostId }: NetworkRecord,
-    { address, gateway }: Pick<VethLink, "address" | "gateway">,
+    { address, gateway, hostInterface }: Pick<ContainerNetwork, "address" | "gateway" | "hostInterface">,
   ): ContainerNetwork {
     const netnsPath = this.#state.netns.path(id);
     const hasIpv6 = this.#state.links.hasIpv6 && address !== "";
@@ -281,6 +280,7 @@ export class Attachments implements Network {
       netnsPath,
       address,
       gateway,
+      ...(hostInterface && { hostInterface }),
       ...(hasIpv6 && { hasIpv6 }),
       ...(firstHostId !== undefined && { firstHostId }),
     };

@@ -14,6 +14,8 @@ export interface ContainerNetwork {
   /** IPv4 address without prefix length; empty if the container has only a loopback interface. */
   address: string;
   gateway: string;
+  /** Name of the node's end of the veth pair; absent if the container has only a loopback interface. */
+  hostInterface?: string;
   /**
    * Whether the node routes the container's IPv6 address (ipv6/addresses.ts). This can become true after the
    * network was created.

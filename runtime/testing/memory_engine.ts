@@ -13,6 +13,7 @@ import {
   type ContainerSpec,
   type CreateOptions,
   type ExecOptions,
+  type Footprint,
   type FoundLog,
   type GarbageReport,
   type LogOptions,
@@ -86,6 +87,8 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   images?: Set<string>;
   /** The images whose programs listen on no socket. All other programs are servers. */
   readonly workerImages = new Set<string>();
+  /** Footprints of containers, by image reference. Those of other images are unknown. */
+  readonly footprints = new Map<string, Footprint>();
   /** Digests by image reference; may change between calls, as after a push of the same tag. */
   readonly digests = new Map<string, string>();
   /** Health checks of images, by image reference. */
@@ -335,6 +338,10 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
 
   isListening({ image }: ContainerInfo): Promise<boolean> {
     return Promise.resolve(!this.workerImages.has(image));
+  }
+
+  async footprint(id: string): Promise<Footprint> {
+    return this.footprints.get((await this.get(id)).image) ?? { areFilesUnchanged: false };
   }
 
   async setNetworkRules(id: string, rules: NetworkRules | undefined): Promise<void> {

@@ -3,6 +3,7 @@ import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { until } from "../support/until.ts";
 import { clientOf, NO_IMAGES, startNodes, untilRecordsAgree } from "./nodes.ts";
 
 const application = "shop";
@@ -63,9 +64,26 @@ Deno.test("an earlier image starts on the data of a later one only with consent"
   await run("backup shop", 0);
   let restore = "";
 
+  await t.step("a failed update that has not touched the data goes back, and is not recorded", async () => {
+    engine.footprints.set("db:2", { areFilesUnchanged: true });
+    // The other node controls this rollout, so it has to ask for the footprint.
+    const messages = await Array.fromAsync(
+      clientOf(nodes[1], AppService).deploy({ application: shop("db:2") }),
+    );
+    const { event } = messages.at(-1)!;
+    assert.match(
+      event.case === "outcome" ? event.value.problem : "",
+      /^replica 1 of "db": (?!.*new version)/,
+    );
+    await until("the old version runs", () => states() === "db:1 running");
+    await untilRecordsAgree(nodes);
+    assert.equal(await deploy({ application: shop("db:1", ["A=1"]) }), "");
+    engine.footprints.clear();
+  });
+
   await t.step("a failed update leaves the service stopped, and names both ways back", async () => {
     const problem = (await deploy({ application: shop("db:2") }))!;
-    assert.match(problem, /The new version of "db" is left stopped.*"hypercore rollback shop 1 --yes"/);
+    assert.match(problem, /The new version of "db" is left stopped.*"hypercore rollback shop 3 --yes"/);
     [, restore] = /"hypercore (backup restore shop --at \S+)"/.exec(problem)!;
     assert.equal(states(), "db:2 stopped");
   });
@@ -85,7 +103,7 @@ Deno.test("an earlier image starts on the data of a later one only with consent"
 
   await t.step("the restore of the matching data needs no consent afterwards", async () => {
     await run(`${restore} --yes`, 0);
-    await run("rollback shop 1", 0);
+    await run("rollback shop 3", 0);
     assert.equal(states(), "db:1 running");
   });
 

@@ -222,7 +222,7 @@ export class Drafter {
     const changed = revision.services.filter((each) =>
       changesTemplate(each, current?.bases[0]?.services ?? [])
     );
-    return this.#options.dataHistory.check(name, changed, { ...options, isRollback: revision.isRollback });
+    return this.#options.dataHistory.check(name, changed, { ...options, revision });
   }
 
   #homeNodeAfter(name: string, change: Omit<HomeNodeChange, "node" | "nodeId" | "nowMs" | "isElsewhere">) {

@@ -1,7 +1,7 @@
 /**
  * Finds the data that a failed update may have changed. A new image can convert its data in its first second,
  * and the old image may then misread that data. So once another image has started on a service's writable
- * data, the cluster does not return to the old image by itself.
+ * mounts or databases, the cluster returns to the old image only with evidence (untouched_data.ts).
  *
  * @module
  */
@@ -9,12 +9,13 @@ import type { Mount, VmSpawnRequest } from "../../../proto/gen/cluster/services/
 import type { AppRevision, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
-import { isPinned } from "../../spec/directories.ts";
+import { hasData, isPinned } from "../../spec/directories.ts";
 import { writeSameShare } from "../../spec/shares.ts";
 import { imageOf, isRecorded, isSameImage, type RunImage } from "./image_versions.ts";
 import { hasCompleted } from "./readiness.ts";
 import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
 import { shareFiles, sharesMounts } from "./start_plan.ts";
+import { databasesOf, runsSideBySide } from "./update_order.ts";
 
 /** A new replica that has started another image on the data of old services. */
 export interface DataChange {
@@ -37,13 +38,40 @@ export function dataChanges(situation: Situation): DataChange[] {
       .map(({ service }) => service.name === own.name ? predecessor?.release.service ?? service : service)
       .filter((old) =>
         writeSameData(own, old) || sharesMounts([own.name, old.name], target.sharedData) ||
-        (old.name === own.name && declaredBy(slotId).length > 0)
+        (old.name === own.name && declaredBy(slotId).length > 0) ||
+        shareDatabase(situation, [own.name, old.name])
       ).map(({ name, template }) => imageOf(name, template));
     const image = imageOf(own.name, instances.get(replica.id)?.workload.sourceRequest ?? own.template);
     if (isRecorded(image, sharers)) return [];
-    const outdated = sharers.filter((old) => old.service === own.name || !keepsImage(target, old));
+    const outdated = sharers.filter((old) =>
+      !runsSideBySide(target, old.service) && (old.service === own.name || !keepsImage(target, old))
+    );
     return outdated.length > 0 ? { replica, outdated: outdated.map(({ service }) => service) } : [];
   });
+}
+
+/** Returns whether a new replica can write to persistent files. */
+export function canWrite(
+  { application, instances, declaredBy }: Situation,
+  replica: DesiredReplica,
+): boolean {
+  const mounts = [
+    ...replica.release.service.template.mounts,
+    ...instances.get(replica.id)?.workload.sourceRequest?.mounts ?? [],
+  ];
+  return hasData({ mounts: mounts.filter(({ readOnly }) => !readOnly) }) ||
+    declaredBy(slotIdOf(application, replica)).length > 0;
+}
+
+/** Returns the databases of the desired revision that a service depends on, before or after the update. */
+export function databasesIn({ target, serving }: Situation, name: string): string[] {
+  const before = { services: serving?.services ?? [], databases: target.databases };
+  return [...new Set([...databasesOf(target, name), ...databasesOf(before, name)])];
+}
+
+/** Returns whether two services, which may be the same, depend on a common database. */
+export function shareDatabase(situation: Situation, [a, b]: readonly [string, string]): boolean {
+  return databasesIn(situation, a).some((database) => databasesIn(situation, b).includes(database));
 }
 
 /**
@@ -75,7 +103,7 @@ function isCrashing(instance: ListedInstance | undefined): boolean {
 }
 
 /** Returns whether a new replica's program has started, or whether the cluster cannot rule that out. */
-function mayHaveStarted(situation: Situation, { id, release }: DesiredReplica): boolean {
+export function mayHaveStarted(situation: Situation, { id, release }: DesiredReplica): boolean {
   const { rollout, serving, instances, memory, isStopped, isLive, absentNodes } = situation;
   const instance = instances.get(id);
   const step = `start ${id}`;

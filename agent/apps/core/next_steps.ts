@@ -55,6 +55,7 @@ import {
   type Situation,
 } from "./situation.ts";
 import { StartPlan } from "./start_plan.ts";
+import { inquiryOf } from "./untouched_data.ts";
 import { isStoppedInPlace } from "./problems.ts";
 
 /** Returns the next steps for an application, depending on the phase of its rollout. */
@@ -426,32 +427,35 @@ function succeeded(situation: Situation, desired: readonly DesiredReplica[]): Ap
 /**
  * Returns the step that marks a rollout as failed. New replicas that are running with persistent data must be
  * kept rather than rolled back. While it is still unclear which replicas those are, returns no step for a
- * limited time. A new image that has started on data and crashes is left stopped.
+ * limited time. A new image that has started on data and crashes is left stopped. All of that applies
+ * only if the step's inquiry does not find the data untouched.
  */
 function failed(situation: Situation, { id, slot, release }: DesiredReplica, reason: string): AppStep[] {
   const { revision, instances, memory, nowMs } = situation;
   if (isUndecided(situation) && !memory.hasHeld("undecided", UNDECIDED_MS, nowMs)) return [];
+  const problem = `replica ${slot} of "${release.service.name}": ${reason}`;
+  const failures = withFailure(situation.rollout.failures, revision, problem);
+  const outcome = { phase: "failed", problem, failures, changedAtMs: BigInt(nowMs) } as const;
+  const undone = { ...situation.rollout, ...outcome };
+  const logsOf = instances.has(id) ? id : undefined;
   const kept = keptReplicas(situation);
-  const { rollout = situation.rollout, partial } = kept.length > 0 ? partialRevision(situation, kept) : {};
-  const stoppedIds = partial === undefined ? [] : replicasToStop(situation, partial).map((each) => each.id);
-  const name = release.service.name;
-  const problem = `replica ${slot} of "${name}": ${reason}`;
-  const failures = withFailure(rollout.failures, revision, problem);
+  if (kept.length === 0) return [{ kind: "write", rollout: undone, logsOf }];
+  const { rollout, partial } = partialRevision(situation, kept);
+  const stoppedIds = replicasToStop(situation, partial).map((each) => each.id);
+  const inquiry = inquiryOf(situation);
   return [{
     kind: "write",
     partial,
     crashing: stoppedIds.flatMap((id) => instances.get(id) ?? []),
-    rollout: create(AppRolloutSchema, {
+    rollout: {
       ...rollout,
+      ...outcome,
       servingIds: [...new Set([...rollout.servingIds, ...stoppedIds])],
       suspendedIds: [...rollout.suspendedIds, ...stoppedIds],
       leftStoppedIds: [...rollout.leftStoppedIds, ...stoppedIds],
-      phase: "failed",
-      problem,
-      failures,
-      changedAtMs: BigInt(nowMs),
-    }),
-    logsOf: instances.has(id) ? id : undefined,
+    },
+    inquiry: inquiry && { ...inquiry, rollout: { ...undone, isUntouched: true } },
+    logsOf,
   }];
 }
 

@@ -23,13 +23,14 @@ import { MIN_UPTIME_MS } from "../../spec/limits.ts";
 import { joinedService } from "../../spec/namespaces.ts";
 import { conflicts } from "../../scheduling/placement/uniqueness.ts";
 import { applicationAddresses } from "./addresses.ts";
-import { dataChanges } from "./changed_data.ts";
+import { canWrite, dataChanges, shareDatabase } from "./changed_data.ts";
 import { failureOf, isReady, neverHealthy } from "./readiness.ts";
 import { allDependencies } from "./releases.ts";
 import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
 import { shareData, shareFiles, sharesMounts } from "./start_plan.ts";
+import { runsSideBySide } from "./update_order.ts";
 
-/** Returns the new replicas that are not rolled back: they run with writable data, or may have changed it. */
+/** Returns the new replicas that stand in the way of a complete rollback: they run with writable data, or may have changed it. */
 export function keptReplicas(situation: Situation): DesiredReplica[] {
   const running = runningWriters(situation);
   const changers = dataChanges(situation).map(({ replica }) => replica);
@@ -55,9 +56,10 @@ function runningWriters(situation: Situation): DesiredReplica[] {
  */
 export function isUndecided(situation: Situation): boolean {
   const { instances, memory, nowMs } = situation;
+  const changers = dataChanges(situation).map(({ replica }) => replica);
   // Use `filter` instead of `some`, which would stop at the first match. `memory.isUpFor` must be called for
   // every replica each time, or it forgets how long that replica has been up.
-  return dataWriters(situation).filter((replica) => {
+  return [...dataWriters(situation), ...changers].filter((replica) => {
     const instance = instances.get(replica.id);
     // The node is still removing the container of a failed start.
     if (instance?.isLive && memory.failureOf(`start ${replica.id}`)?.hasRun) return true;
@@ -172,22 +174,16 @@ export function lastComplete(key: string, serving: AppRevision | undefined): str
 }
 
 /**
- * Returns the replicas that a rollout adds and that can write to persistent data. Returns an empty list if no
- * revision of the application has served yet.
+ * Returns the replicas that a rollout adds and that can write to persistent data, except those with
+ * `start-first`, which always go back. Returns an empty list if no revision of the application has served yet.
  */
 function dataWriters(situation: Situation): DesiredReplica[] {
-  const { application, target, serving, rollout, instances, declaredBy } = situation;
+  const { target, serving, rollout } = situation;
   if (serving === undefined) return [];
-  return desiredReplicas(target).filter((replica) => {
-    const { id, release } = replica;
-    if (rollout.servingIds.includes(id)) return false;
-    const mounts = [
-      ...release.service.template.mounts,
-      ...instances.get(id)?.workload.sourceRequest?.mounts ?? [],
-    ];
-    return hasData({ mounts: mounts.filter(({ readOnly }) => !readOnly) }) ||
-      declaredBy(slotIdOf(application, replica)).length > 0;
-  });
+  return desiredReplicas(target).filter((replica) =>
+    !rollout.servingIds.includes(replica.id) && canWrite(situation, replica) &&
+    !runsSideBySide(target, replica.release.service.name)
+  );
 }
 
 /**
@@ -206,7 +202,7 @@ function updatedServices(situation: Situation, kept: readonly DesiredReplica[]):
   const isWaiting = (name: string) =>
     isIntact(name) && !replicas.get(name)?.some(({ id }) => instances.has(id));
   const names = new Set([
-    ...kept.map(({ release }) => release.service.name),
+    ...kept.map(({ release }) => release.service.name).filter((name) => !runsSideBySide(target, name)),
     ...dataChanges(situation).flatMap(({ outdated }) => outdated),
   ]);
   // This loop adds services to `names`, and then visits the added ones too.
@@ -222,6 +218,7 @@ function updatedServices(situation: Situation, kept: readonly DesiredReplica[]):
     const mayMigrate = kept.some((each) => each.release.service.name === name && !isReady(situation, each));
     const sharesData = (other?: Service) => other !== undefined && shareFiles(own.template, other.template);
     for (const old of before.values()) {
+      if (runsSideBySide(target, old.name) && !shareAddress(application, [own, old])) continue;
       // Decide whether the service `old` must stay at its new version together with this service, because the
       // old version of `old` shared data with this service. Rolling `old` back is unsafe if its new version
       // no longer uses that data, or if this service may have migrated the data halfway.
@@ -268,7 +265,8 @@ function keptRelease(
   const isKept = (id: string) => kept.some((each) => each.id === id);
   const old = serving!.services.find((each) => each.service.name === name);
   if (old === undefined || !release.replicaIds.some(isKept)) return { ...release, service };
-  const hasOwnData = isGlobal || !shareData(old.service.template, template);
+  const hasOwnData = !shareDatabase(situation, [name, name]) &&
+    (isGlobal || !shareData(old.service.template, template));
   const oldIds = new Map(
     desiredReplicas({ services: [old] }).map((each) => [slotIdOf(application, each), each.id]),
   );

@@ -7,6 +7,7 @@ import type {
   ReplicaNode,
   ServiceRelease,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Footprint } from "../../../runtime/engine.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { joinedService } from "../../spec/namespaces.ts";
 import type { AppMemory } from "./app_memory.ts";
@@ -68,6 +69,14 @@ export interface AbsentPrimary {
   lacksMajority?: boolean;
 }
 
+/** The new replicas whose footprints decide whether a failed update goes back; see untouched_data.ts. */
+export interface Inquiry {
+  replicas: ListedInstance[];
+  /** Those of `replicas` that use data, and must have stopped for their footprints to be final. */
+  toStop: ListedInstance[];
+  isUntouched(instance: ListedInstance, footprint: Footprint): boolean;
+}
+
 /** A step of a rollout or removal. */
 export type AppStep =
   /**
@@ -108,7 +117,8 @@ export type AppStep =
   /**
    * Stores the state of a rollout. If the rollout has failed, `logsOf` is the replica that caused the
    * failure, whose last log lines are stored too. `partial` is a revision to store first, under the key
-   * `rollout.serving`. `crashing` are replicas to stop in place before that.
+   * `rollout.serving`. `crashing` are replicas to stop in place before that. If `inquiry` finds the data
+   * untouched, its own `rollout` is stored instead, without a partial revision.
    */
   | {
     kind: "write";
@@ -116,6 +126,7 @@ export type AppStep =
     logsOf?: string;
     partial?: AppRevision;
     crashing?: ListedInstance[];
+    inquiry?: Inquiry & { rollout: AppRollout };
   }
   /** Replaces replicas of the desired revision that were stopped permanently. */
   | { kind: "replace"; ids: readonly string[] }

@@ -12,6 +12,7 @@ import {
   type Service,
   ServiceSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Footprint } from "../../../runtime/engine.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { revisionKey } from "../../cluster/core/revision_key.ts";
 import { receiverIds } from "../../cluster/core/routing/service_plan.ts";
@@ -86,6 +87,8 @@ export class AppBench implements AppsView {
   /** The nodes in `down` whose agent was stopped on purpose, rather than having failed. */
   readonly left = new Set<string>();
   readonly cordoned = new Set<string>();
+  /** Footprints of replicas, by image. Those of other images are unknown. */
+  readonly footprints = new Map<string, Footprint>();
   /** Steps that were performed, such as `start web.1 v2`. */
   readonly log: string[] = [];
   /** Called after each change of the simulated cluster, so that a test can check its invariants. */
@@ -248,6 +251,10 @@ export class AppBench implements AppsView {
     });
   }
 
+  #footprintOf({ workload }: ListedInstance): Footprint {
+    return this.footprints.get(workload.sourceRequest!.imageRef) ?? { areFilesUnchanged: false };
+  }
+
   #perform(core: AppsCore, effect: AppEffect): void {
     const { step } = effect;
     const done = (failure?: { reason: string; isFinal: boolean }) => {
@@ -267,6 +274,13 @@ export class AppBench implements AppsView {
       case "halt":
         return this.#end(step.id, done);
       case "write":
+        if (
+          step.inquiry?.replicas.every((each) => step.inquiry!.isUntouched(each, this.#footprintOf(each)))
+        ) {
+          for (const { workload } of step.inquiry.toStop) workload.status = "stopped";
+          this.latest = { value: step.inquiry.rollout, ...this.#version() };
+          return done();
+        }
         for (const { workload } of step.crashing ?? []) workload.status = "stopped";
         if (step.partial !== undefined) this.revisions.set(step.rollout.serving, step.partial);
         this.latest = { value: step.rollout, ...this.#version() };

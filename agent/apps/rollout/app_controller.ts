@@ -33,6 +33,7 @@ import type { AbsentPrimary, AppStep } from "../core/situation.ts";
 import { conditionsOf, missesRecords, startsNothing } from "../../cluster/core/liveness/conditions.ts";
 import { mountedImages } from "../../spec/mounted_images.ts";
 import type { WorkloadCalls } from "../replica_calls.ts";
+import { DataWitness } from "./data_witness.ts";
 
 /**
  * Maximum interval between two calls of {@linkcode AppsCore.tick}, in milliseconds. Limits the delay until a change of the system
@@ -65,8 +66,8 @@ export interface AppControllerOptions {
    * then keep running.
    */
   checkReplacement(replacement: Replacement): Promise<void>;
-  /** Stops the process of a replica, as the command `stop` does. */
-  stopInPlace(instance: ListedInstance, options: OnBehalf): Promise<void>;
+  /** Stops or starts the process of a replica, as the commands `stop` and `start` do. */
+  control(instance: ListedInstance, options: OnBehalf & { verb: "suspend" | "resume" }): Promise<void>;
   moves: Pick<ClusterMoves, "evict">;
   states: Pick<StateFetcher, "catchUp">;
   calls: WorkloadCalls;
@@ -79,12 +80,18 @@ export interface AppControllerOptions {
 export class AppController implements Disposable {
   readonly #options: AppControllerOptions;
   readonly #core: AppsCore;
+  readonly #witness: DataWitness;
   #timer: ReturnType<typeof setTimeout> | undefined;
   #dueMs = Infinity;
 
   constructor(options: AppControllerOptions) {
     this.#options = options;
     this.#core = new AppsCore({ selfId: options.nodeId, view: options.view });
+    this.#witness = new DataWitness({
+      footprintOf: (instance) => options.calls.footprint(instance),
+      control: (instance, verb) => this.#control(instance, verb),
+      log: options.log,
+    });
     this.#arm(MAX_SLEEP_MS);
   }
 
@@ -144,6 +151,8 @@ export class AppController implements Disposable {
         const managed = this.#options.store.directories.get(application).volumes.filter(({ volume }) =>
           !request.replica?.isGlobal && this.#options.view.primariesOf([volume]).length > 0
         );
+        const { databases = [] } = store.revisions.get(application, request.replica!.revision) ?? {};
+        request.replica!.watchesPeers = databases.length > 0 && this.#witness.isWatching(application);
         const placed = await placer.place(withManagedMounts(request, managed), {
           id,
           generation,
@@ -152,6 +161,7 @@ export class AppController implements Disposable {
           lostNodeId,
           exclude: lostNodeId === undefined ? undefined : new Set([lostNodeId]),
           isReturning,
+          onTry: () => this.#witness.noteAttempt(application, id),
           onPull: ({ status, totalBytes }) => {
             if (status === "downloading" && this.#core.downloads(effect, totalBytes)) this.#arm(MIN_SLEEP_MS);
           },
@@ -187,6 +197,7 @@ export class AppController implements Disposable {
       case "follow":
         return await changes.followNodes(application, step.ids);
       case "forget":
+        this.#witness.forget(application);
         if (step.removesVolumes) await this.#removeVolumes(application, by);
         await this.#leaveHome(application, step);
         await store.forget(application);
@@ -195,11 +206,25 @@ export class AppController implements Disposable {
 
   async #write(
     application: string,
-    { rollout, logsOf, partial, crashing = [] }: AppStep & { kind: "write" },
+    step: AppStep & { kind: "write" },
   ): Promise<void> {
     const { store, garbage, nodeName, events, log } = this.#options;
     const before = store.rollout(application)?.value;
-    const logs = logsOf === undefined ? rollout.logs : await this.#logs(logsOf);
+    if (step.rollout.phase === "rolling") {
+      this.#witness.noteWrite(application, { rollout: step.rollout, before });
+    }
+    const logs = step.logsOf === undefined ? step.rollout.logs : await this.#logs(step.logsOf);
+    const { inquiry } = step;
+    const isCurrent = () => store.record(application)?.revision === step.rollout.revision;
+    const stayStopped = step.rollout.leftStoppedIds;
+    const goesBack = inquiry &&
+      await this.#witness.findsUntouched(application, { inquiry, stayStopped, isCurrent });
+    if (step.rollout.phase !== "rolling") this.#witness.forget(application);
+    // The inquiry takes seconds, in which another node may have begun the rollout of a later revision.
+    if (inquiry && store.rollout(application)?.value.revision !== before?.revision) return;
+    const { rollout, partial, crashing = [] }: typeof step = goesBack
+      ? { kind: "write", rollout: inquiry.rollout }
+      : step;
     // Record the digests of the revision's images before marking the rollout as done. A rollback may follow
     // immediately, and it compares revisions by their image digests.
     // The stored rollout can be the finished one of the previous revision, if another node has rewritten it late.
@@ -223,21 +248,27 @@ export class AppController implements Disposable {
       phase: rollout.phase,
       reason: rollout.problem,
     });
-    events.emit(nodeName, {
-      case: "note",
-      value: `revision ${number} of application "${application}" ${result}`,
-    }, { name: application, isShared: true });
+    events.emit(
+      nodeName,
+      { case: "note", value: `revision ${number} of application "${application}" ${result}` },
+      { name: application, isShared: true },
+    );
     await garbage.collect(application);
   }
 
   /** Stops a crashing replica. If that fails, the replica only goes on crashing, so the rollout still ends. */
   async #stopInPlace(application: string, instance: ListedInstance): Promise<void> {
     try {
-      await this.#options.stopInPlace(instance, { by: this.#author(application) });
+      await this.#control(instance, "suspend");
     } catch (error) {
       const { id } = instance.workload;
       this.#options.log.warn("cannot stop a crashing replica", { application, id, reason: reasonOf(error) });
     }
+  }
+
+  #control(instance: ListedInstance, verb: "suspend" | "resume"): Promise<void> {
+    const { application } = instance.workload.sourceRequest!.replica!;
+    return this.#options.control(instance, { verb, by: this.#author(application) });
   }
 
   async #pinImages(

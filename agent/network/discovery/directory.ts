@@ -1,3 +1,5 @@
+import { isInNetwork } from "../../../runtime/lib/cidr.ts";
+import { DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
 import type { DnatTarget, PrivateNetworkRules } from "../../../runtime/network/virtual_addresses.ts";
 import type { NetworkMember } from "../../cluster/core/routing/network_plan.ts";
 import type { AddressEntries } from "../../proxy/names/address_book.ts";
@@ -60,6 +62,16 @@ export class Directory {
    */
   idAt(container: string): string | undefined {
     return this.#clients.get(container)?.member.id;
+  }
+
+  /**
+   * Returns the services, as "APP/SERVICE", for which a virtual address stands in this node's zones. Returns "/"
+   * for a virtual address without an owner, and any other address unchanged.
+   */
+  ownersOf(address: string): string[] {
+    if (!isInNetwork(address, this.state.virtualNetwork ?? DEFAULT_VIRTUAL_NETWORK)) return [address];
+    const owners = [...this.#zones.values()].flatMap(({ book }) => book.slotAt(address)?.owner ?? []);
+    return owners.length > 0 ? owners : ["/"];
   }
 
   /**

@@ -73,6 +73,10 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
       await local.checkReplacement(request, context.signal);
       return {};
     },
+    async readFootprint({ id }, { signal }) {
+      const { areFilesUnchanged, peers } = await manager.footprint(id, signal);
+      return { areFilesUnchanged, peers, arePeersKnown: peers !== undefined };
+    },
     async fetchImage({ imageRef, imageDigest }, { signal }) {
       await options.images.ensure(parseImage(imageRef), { digest: imageDigest || undefined, signal });
       return {};

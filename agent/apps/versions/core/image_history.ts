@@ -3,8 +3,8 @@
  * change returns to an earlier image. A history is ordered by each image's first start. Its time counts the
  * changes of the set of images in use, so it needs no clock.
  *
- * A *place* is data that a service can write to: the path of a host directory, "volume:ID/SUBPATH" or
- * "share:ADDRESS".
+ * A *place* is data that a service can write to: the path of a host directory, "volume:ID/SUBPATH",
+ * "share:ADDRESS", or "database:" and the place of a database that the service depends on.
  *
  * @module
  */
@@ -31,7 +31,9 @@ export function withUses(history: readonly Run[], uses: readonly DataUse[]): rea
   const latest = Math.max(0, ...history.map(({ until }) => until));
   const writers = uses.filter(({ places }) => places.length > 0);
   const useOf = (run: Run) => writers.find((use) => isSameUse(use, run));
-  const added = writers.filter((use) => !history.some((run) => isSameUse(use, run)));
+  const added = writers.filter((use, at) =>
+    ![...history, ...writers.slice(0, at)].some((run) => isSameUse(use, run))
+  );
   if (added.length === 0 && history.every((run) => run.until === latest || useOf(run) === undefined)) {
     return history;
   }

@@ -1,0 +1,73 @@
+/**
+ * Decides whether a failed update has left the data untouched, so that the old version can return by itself. The
+ * evidence is the *footprint* of each new container: whether its writable mounts have changed, and what it has
+ * connected to. A wrong "untouched" starts an old image on migrated data, so every doubt counts as a change.
+ *
+ * @module
+ */
+import type { AppRevision } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { isPrivateAddress } from "../../../runtime/access/private_address.ts";
+import { hasEnded } from "../../cluster/core/instances.ts";
+import { commonDirectory } from "../../spec/directories.ts";
+import { asBindMounts } from "../../spec/directory_volumes.ts";
+import { needsAdmin } from "../../spec/host/host_privileges.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { canWrite, databasesIn, mayHaveStarted } from "./changed_data.ts";
+import { desiredReplicas, type Inquiry, type Situation } from "./situation.ts";
+import { runsSideBySide } from "./update_order.ts";
+
+/** Returns the inquiry into a failed update. Returns undefined if no footprints could settle the question. */
+export function inquiryOf(situation: Situation): Inquiry | undefined {
+  const { application, target, rollout, instances } = situation;
+  const names = target.services.map(({ service }) => service.name);
+  const clients = names.filter((name) => databasesIn(situation, name).length > 0);
+  const databases = [...new Set(clients.flatMap((name) => databasesIn(situation, name)))];
+  // A job can use a database without saying so, so every new replica of an application with a database counts.
+  const started = desiredReplicas(target).filter((replica) =>
+    !rollout.servingIds.includes(replica.id) && (databases.length > 0 || canWrite(situation, replica)) &&
+    mayHaveStarted(situation, replica)
+  );
+  const replicas = started.flatMap(({ id }) => instances.get(id) ?? []).filter(({ isLive }) => isLive);
+  const hasSecretWay = started.some(({ release: { service } }) =>
+    needsAdmin(service.template) ||
+    databases.some((name) => name !== service.name && bypassesNetwork(target, [service.name, name]))
+  );
+  if (replicas.length < started.length || hasSecretWay) return undefined;
+  const toStop = started.filter((replica) => {
+    const { name } = replica.release.service;
+    return !runsSideBySide(target, name) && (clients.includes(name) || canWrite(situation, replica));
+  }).map(({ id }) => instances.get(id)!).filter(({ workload }) => !hasEnded(workload));
+  // A client of a database, such as a connection pooler, can pass a connection on.
+  const leading = [...databases, ...clients];
+  const harmless = names.filter((name) => !leading.includes(name)).map((name) => `${application}/${name}`);
+  const addresses = [...instances.values()].map(({ workload }) => workload.address);
+  const isOutside = (peer: string) =>
+    !peer.includes("/") && !isPrivateAddress(peer) && !addresses.includes(peer);
+  return {
+    replicas,
+    toStop,
+    isUntouched({ workload }, { areFilesUnchanged, peers }): boolean {
+      if (!areFilesUnchanged || databases.length === 0) return areFilesUnchanged;
+      // A public address can be that of a node, whose published port leads back into the application.
+      const hasWayBack = target.services.some(({ service: { name, template } }) =>
+        leading.includes(name) && name !== workload.sourceRequest!.replica!.service &&
+        template.publish.length + Object.keys(template.ports).length > 0
+      );
+      return peers?.every((peer) => harmless.includes(peer) || (isOutside(peer) && !hasWayBack)) ?? false;
+    },
+  };
+}
+
+/** Returns whether a client could reach a database unseen: over loopback, or through a Unix socket in a common mount. */
+function bypassesNetwork({ services }: AppRevision, names: [client: string, database: string]): boolean {
+  const [client, database] = names.map((name) =>
+    services.find(({ service }) => service.name === name)!.service.template
+  ).map(asBindMounts);
+  const [own, theirs] = [client, database].map(({ mounts }) => mounts.filter(({ type }) => type === "bind"));
+  return database.networkMode !== "" ||
+    requestedVolumes(client).some((volume) => requestedVolumes(database).includes(volume)) ||
+    commonDirectory(
+      own.map(({ source }) => source),
+      theirs.filter(({ readOnly }) => !readOnly).map(({ source }) => source),
+    ) !== undefined;
+}

@@ -1,0 +1,60 @@
+import { runCommand } from "../lib/command.ts";
+import { mountsAt } from "./mount_table.ts";
+
+/** File systems on which every change, also through a memory mapping, sets a ctime from this machine's clock. */
+const RELIABLE = ["ext4", "xfs", "btrfs"];
+/** How far a file's time can lag behind the clock, in milliseconds: two ticks of the slowest kernel. */
+const TICK_MS = 20;
+/** Time after which the search for a changed file is given up, in milliseconds. */
+export const SEARCH_MS = 15_000;
+
+/**
+ * A point in time from which on the files below some paths can be checked for changes. Setting the mark visits
+ * no file. The check relies on each inode's ctime, which a program cannot set back. A deletion or a rename sets
+ * the ctime of the directory.
+ */
+export class FileMark {
+  readonly #roots: ReadonlyMap<string, Deno.FileInfo>;
+  readonly #start = { wallMs: Date.now(), steadyMs: performance.now() };
+
+  private constructor(roots: ReadonlyMap<string, Deno.FileInfo>) {
+    this.#roots = roots;
+  }
+
+  /** Sets a mark. Returns undefined if a path is missing, or has a file system whose changes might be missed. */
+  static async set(paths: readonly string[]): Promise<FileMark | undefined> {
+    const roots = new Map<string, Deno.FileInfo>();
+    for (const given of paths) {
+      const path = await Deno.realPath(given).catch(() => undefined);
+      const info = path !== undefined && await statIfReliable(path);
+      if (!info) return undefined;
+      roots.set(path, info);
+    }
+    return new FileMark(roots);
+  }
+
+  /** Returns true only if it is certain that no file has changed since the mark, whoever may have written it. */
+  async isUnchanged(
+    { signal, timeoutMs = SEARCH_MS }: { signal?: AbortSignal; timeoutMs?: number } = {},
+  ): Promise<boolean> {
+    if (this.#roots.size === 0) return true;
+    // If the clock was set back, later changes have earlier times.
+    const startMs = Math.min(this.#start.wallMs, Date.now() - (performance.now() - this.#start.steadyMs));
+    // A file system with small inodes stores whole seconds.
+    const isCoarse = this.#roots.values().some(({ ctime }) => ctime!.getMilliseconds() === 0);
+    const since = (startMs - TICK_MS - (isCoarse ? 1_000 : 0)) / 1_000;
+    const args = [...this.#roots.keys(), "-newerct", `@${since.toFixed(3)}`, "-printf", "changed", "-quit"];
+    const result = await runCommand({ program: "find", args, timeoutMs, signal }).catch(() => undefined);
+    // An unmounted volume leaves an old, empty directory, in which the search finds nothing.
+    for (const [path, before] of this.#roots) {
+      const now = await statIfReliable(path);
+      if (now?.dev !== before.dev || now.ino !== before.ino) return false;
+    }
+    return result?.code === 0 && result.stdout === "";
+  }
+}
+
+async function statIfReliable(path: string): Promise<Deno.FileInfo | undefined> {
+  if (!mountsAt(path).every(({ type }) => RELIABLE.includes(type))) return undefined;
+  return await Deno.lstat(path).catch(() => undefined);
+}
