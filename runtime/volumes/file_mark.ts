@@ -40,8 +40,10 @@ export class FileMark {
     if (this.#roots.size === 0) return true;
     // If the clock was set back, later changes have earlier times.
     const startMs = Math.min(this.#start.wallMs, Date.now() - (performance.now() - this.#start.steadyMs));
-    // A file system with small inodes stores whole seconds.
-    const isCoarse = this.#roots.values().some(({ ctime }) => ctime!.getMilliseconds() === 0);
+    // A file system with small inodes stores whole seconds. Deno rounds every ctime, so the other times tell.
+    const isCoarse = this.#roots.values().some(({ mtime, birthtime }) =>
+      !mtime?.getMilliseconds() && !birthtime?.getMilliseconds()
+    );
     const since = (startMs - TICK_MS - (isCoarse ? 1_000 : 0)) / 1_000;
     const args = [...this.#roots.keys(), "-newerct", `@${since.toFixed(3)}`, "-printf", "changed", "-quit"];
     const result = await runCommand({ program: "find", args, timeoutMs, signal }).catch(() => undefined);

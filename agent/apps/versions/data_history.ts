@@ -60,7 +60,9 @@ export class DataHistory {
     },
   ): string[] {
     const history = this.#upToDate(application);
-    const { services = [], databases = [] } = revision ?? this.#desired(application) ?? {};
+    const { services = [] } = revision ?? this.#desired(application) ?? {};
+    // A new revision does not know its databases yet. Any service may be one, and the history has only those that are.
+    const databases = services.map(({ service }) => service.name);
     const risks = releases.flatMap((release) => {
       const use = this.#useOf(application, { release, services: [release, ...services], databases });
       const later = laterRun(history, use);
