@@ -3,8 +3,8 @@
  * because the two would do the same work twice. A workload that receives traffic overlaps with its successor
  * instead, so that no request fails. See docs/explanations/applications.md.
  *
- * The functions here judge by the settings. A workload that listens on a socket is no worker either, which only
- * its node can tell.
+ * The functions here judge by the settings. A listening socket, which only the node can see, counts as traffic
+ * too. For a service, it counts only if another service depends on it, because many workers listen for metrics.
  *
  * @module
  */
@@ -27,4 +27,9 @@ export function serviceExpectsTraffic(service: Service): boolean {
 /** Reports whether a service has one replica, and does not ask for an overlap with its successor. */
 export function isSingle({ replicas = 1, isGlobal, startFirst }: Service): boolean {
   return replicas <= 1 && !isGlobal && !startFirst;
+}
+
+/** Reports whether one of `services` depends on the service `name`. */
+export function hasDependents(name: string, services: readonly Service[]): boolean {
+  return services.some(({ dependsOn }) => dependsOn.some(({ service }) => service === name));
 }

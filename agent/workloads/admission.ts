@@ -290,11 +290,12 @@ export class AdmissionLedger {
  * Whether two workloads may use the same volume or writable host directory at the same time. This is allowed
  * for replicas of one service, and for services that share the data in their application's Compose file.
  *
- * It is never allowed for a replica and its replacement, even if the service was renamed and two nodes start
- * both replicas at once.
+ * A replica may start beside the one that it replaces only if its own service is among its sharers. That also
+ * holds if two nodes start both replicas at once. `a` is the workload that starts.
  */
 export function canShareData(a: Sharer | undefined, b: Sharer | undefined): boolean {
-  if (a === undefined || b === undefined || !isSameApplication(a, b) || a.slotId === b.slotId) return false;
+  if (a === undefined || b === undefined || !isSameApplication(a, b)) return false;
+  if (a.slotId === b.slotId) return a.sharers.includes(a.service);
   return a.service === b.service || a.sharers.includes(b.service) || b.sharers.includes(a.service);
 }
 

@@ -33,6 +33,7 @@ import { Sleeper } from "./sleep/mod.ts";
 import { allocationOf } from "./sleep/sleep_plan.ts";
 import { checkNode, dryRun, networkRulesFor, spawnWorkload, type WorkloadStart } from "./spawner.ts";
 import { findListeners } from "./health/listeners.ts";
+import { findDatabaseServers } from "./shared_data.ts";
 import { changeSources } from "./source_changes.ts";
 import type { StartFailures } from "./start_failures.ts";
 import { type StopOptions, stopWorkload } from "./stopper.ts";
@@ -126,6 +127,11 @@ export class WorkloadManager implements AsyncDisposable {
   /** Returns those of the given workloads that listen on a socket; see {@linkcode findListeners}. */
   findListeners(ids: readonly string[]): Promise<string[]> {
     return findListeners(this.#context, ids);
+  }
+
+  /** Returns those of the given workloads that have a database's files in a writable mount. */
+  findDatabaseServers(ids: readonly string[]): Promise<string[]> {
+    return findDatabaseServers(this.#context, ids);
   }
 
   /**

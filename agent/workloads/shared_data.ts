@@ -76,6 +76,18 @@ export async function findDatabases(
   return found;
 }
 
+/** Returns those of the given workloads that have a database in a writable mount. Ignores unknown ids. */
+export async function findDatabaseServers(
+  context: WorkloadContext,
+  ids: readonly string[],
+): Promise<string[]> {
+  const found = await Promise.all(ids.map(async (id) => {
+    const request = context.workloads.get(id)?.record.request;
+    return request !== undefined && (await findDatabases(context, request)).length > 0 ? id : [];
+  }));
+  return found.flat();
+}
+
 /**
  * Throws `invalid` if a replica or a scheduled job would be an additional writer of a database. A plan cannot
  * know that for data that is not mounted, so call this before each start, once the volumes are mounted. Shares

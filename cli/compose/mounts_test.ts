@@ -280,10 +280,7 @@ Deno.test("a node's directories are pinned for writers and readers, unless they 
   const templates = application.services.map(({ template }) => template);
   assert.deepEqual(templates.map(pinnedDirectories), [["/srv/db"], ["/srv/db/dumps"], [], ["/srv/ring"]]);
   assert.deepEqual(templates.map(({ onePerNode }) => onePerNode), [false, false, false, true]);
-  assert.match(
-    notes.join("\n"),
-    /order: it has no effect: the service writes to \/srv\/db, .*shared_folders/,
-  );
+  assert.doesNotMatch(notes.join("\n"), /order/);
   assert.match(
     await errorOf("services: {web: {image: x, x-hypercore: {shared_folders: [/mnt]}}}"),
     /the service mounts no directory "\/mnt" of its node/,

@@ -75,11 +75,10 @@ Deno.test("an application is deployed, updated and removed through any node", as
     assert.equal(outcome?.revision, 1n);
     assert.deepEqual(await running(), ["db:1", "web:1", "web:1"]);
     const again = await follow(second.deploy({ application: shop }));
-    assert.deepEqual([again.changes, again.problem, again.outcome?.revision], [
-      ["web keep", "db keep"],
-      "",
-      1n,
-    ]);
+    assert.deepEqual(
+      [again.changes, again.problem, again.outcome?.revision],
+      [["web keep", "db keep"], "", 1n],
+    );
   });
   await t.step("a replica cannot be stopped by its id", async () => {
     const [{ id }] = (await Promise.all(nodes.map(({ engine }) => engine.list()))).flat();
@@ -297,7 +296,7 @@ Deno.test("an application is deployed, updated and removed through any node", as
       /if the build changes .* "small"/,
     );
     await assert.rejects(
-      blog({ small, large: { ...large, image: "web:2", replicas: 1 } }, true),
+      blog({ small, large: { ...large, image: "web:2", replicas: 1, startFirst: true } }, true),
       /do not fit.*stop-first/,
     );
     const rolled = await blog({ small, large: { ...large, image: "web:2" } }, true);
@@ -310,7 +309,8 @@ Deno.test("an application is deployed, updated and removed through any node", as
 
   await t.step("limits are not reserved, but updates and check count the memory in use", async () => {
     const { sizeBytes } = n1.engine.memory;
-    const web = { image: "web:1", template: { exceedsDefaults: true, memory: 2 * sizeBytes / 2 ** 20 } };
+    const template = { exceedsDefaults: true, memory: 2 * sizeBytes / 2 ** 20 };
+    const web = { image: "web:1", template, startFirst: true };
     const check = async () => JSON.stringify(await n1.call("hypercore.v1.LossService/Check", {}));
     assert.equal((await blog({ web })).problem, "");
     assert.doesNotMatch(await check(), /MiB of free memory/);

@@ -73,19 +73,24 @@ Deno.test("a single worker stops before its successor starts, and a server does 
   const settings: Record<string, [template: object, settings?: object]> = {
     cron: [{}],
     eager: [{}, { startFirst: true }],
-    port: [{ ports: { 8080: 80 } }],
+    port: [{ ports: { 8080: 80 } }, { dependsOn: [{ service: "listening", condition: "started" }] }],
     labeled: [{ labels: { "traefik.enable": "true" } }],
     listening: [{}],
+    metrics: [{}],
+    global: [{}, { isGlobal: true }],
   };
   const images = [...Object.keys(settings), "spawned"].map((name) => `${name}:1`);
   /** The images of which a container has started while another one was running. */
   const overlapped = new Set<string>();
   for (const { engine } of nodes) {
     engine.onExec = withoutShell();
-    for (const image of images) if (image !== "listening:1") engine.workerImages.add(image);
+    for (const image of images) {
+      if (!["listening:1", "metrics:1"].includes(image)) engine.workerImages.add(image);
+    }
     const create = engine.create.bind(engine);
     engine.create = async (spec, options) => {
-      const all = (await Promise.all(nodes.map(({ engine }) => engine.list()))).flat();
+      const engines = spec.image === "global:1" ? [engine] : nodes.map(({ engine }) => engine);
+      const all = (await Promise.all(engines.map((each) => each.list()))).flat();
       if (all.some(({ image, status }) => image === spec.image && status === "running")) {
         overlapped.add(spec.image);
       }
@@ -108,7 +113,7 @@ Deno.test("a single worker stops before its successor starts, and a server does 
     const { template } = service("spawned");
     await nodes[0].call("cluster.services.api.ClusterService/Spawn", template);
     await until("it is listed", () => instanceOf("spawned"));
-    const moves = ["cron", "eager", "listening", "spawned"].map((name) =>
+    const moves = ["cron", "eager", "listening", "metrics", "spawned"].map((name) =>
       Array.fromAsync(admin.move({ id: instanceOf(name).workload.id, minUptimeMs: 1 }))
     );
     await Promise.all(moves);
@@ -119,7 +124,11 @@ Deno.test("a single worker stops before its successor starts, and a server does 
     const { nodeName } = instanceOf("cron");
     await admin.cordon({ node: nodeName, cordoned: true });
     const { details } = await deploy(2);
-    assert.deepEqual(details, ["cron receives no traffic, so it stops before its successor starts"]);
+    const workers = ["cron", "metrics", "global"];
+    assert.deepEqual(
+      details,
+      workers.map((name) => `${name} receives no traffic, so it stops before its successor starts`),
+    );
     assert.deepEqual([...overlapped].sort(), ["eager:1", "labeled:1", "listening:1", "port:1"]);
     assert.notEqual(instanceOf("cron").nodeName, nodeName);
   });

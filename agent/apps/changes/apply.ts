@@ -12,10 +12,11 @@ import { applicationAddresses } from "../core/addresses.ts";
 import { startsReplicas } from "../core/releases.ts";
 import { joinProblem } from "../core/service_groups.ts";
 import { mirroredProject } from "../managed_directories/core/failover_blockers.ts";
-import { rejectUndeclaredWriters } from "../validation/shared_writes.ts";
+import { acceptSharedWrites } from "../validation/shared_writes.ts";
 import { paceNotes } from "../core/update_pace.ts";
 import { claimsToStore } from "../inventory/claims.ts";
 import type { LeftVolumes } from "../home_node/left_volumes.ts";
+import { orderTexts } from "./side_by_side.ts";
 import { workerDetails } from "./single_workers.ts";
 import type { AppChangesOptions, ApplyOptions, Change, ChangeOptions, Next } from "./types.ts";
 import { baseOf, type Current, servicesOf } from "./current.ts";
@@ -156,6 +157,7 @@ export class ChangeApplier {
           mirroredProject(revision.services.map(({ service }) => service), directories),
         left,
         imageVolumes: imageVolumes.filter(({ isMirrored }) => isMirrored),
+        isDeployed: asked.deployed && asked.isChosen,
         ...options,
       },
     );
@@ -169,19 +171,27 @@ export class ChangeApplier {
       isRollback: asked.isRollback,
       action: options.action,
     });
+    Object.assign(revision, checked.order);
     // Ask for consent only after the nodes have looked for databases, for which no consent suffices. The
     // revision that a rollback restores has had its writers before.
-    if (!options.allowsSharedWrites && !asked.isRollback) {
-      const before = current === undefined ? [] : servicesOf(current);
-      rejectUndeclaredWriters(revision.services.map(({ service }) => service), { ...options, before });
-    }
-    revision.singleWorkers = checked.singleWorkers;
+    revision.sharedWrites = acceptSharedWrites(revision, {
+      before: current === undefined ? [] : servicesOf(current),
+      isAccepted: Boolean(options.allowsSharedWrites || asked.isRollback),
+      action: options.action,
+    });
     revision.sharedData = sharedData;
     revision.plannedNodes = plannedNodes;
     revision.forcedOrders = forcedOrders;
     plan.notes.push(...paceNotes(revision, changes));
     plan.notes.push(...new AppCopies(name, this.#options).locate(revision, baseOf(current)));
-    plan.details.push(...workerDetails(revision, changes));
+    const serving = this.#options.store.revisions.get(name, current?.rollout?.serving ?? "");
+    const { notes, details, suggestion } = orderTexts({ ...checked, serving, target: revision, changes });
+    plan.notes.push(...notes);
+    if (suggestion !== undefined && asked.deployed !== undefined && !revision.hasSuggestedStartFirst) {
+      plan.notes.push(suggestion);
+      revision.hasSuggestedStartFirst = true;
+    }
+    plan.details.push(...workerDetails(revision, changes), ...details);
     plan.volumeNodes = volumeNodes;
     plan.warnings.push(...warnings);
     if (asked.isRollback) {

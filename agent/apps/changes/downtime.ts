@@ -28,13 +28,14 @@ export function downtimeWarnings(
   const templates = new Map(
     desiredReplicas(before).map(({ id, release }) => [id, release.service.template]),
   );
+  const update = { serving: before, target: revision };
   const blocking = new Set(desired.flatMap((replica) => {
     if (instances.some(({ workload }) => workload.id === replica.id)) return [];
     const service = replica.release.service;
-    const lanes = laneCount(service.name, [before, revision]);
+    const lanes = laneCount(service.name, update);
     const isRolled =
       paceOf(service, { lanes, forcedOrder: revision.forcedOrders[service.name] }) !== undefined;
-    return blockingReplicas(replica, { ...revision, application, others: obsolete, templates, isRolled });
+    return blockingReplicas(replica, { ...update, application, others: obsolete, templates, isRolled });
   }));
   const services = Map.groupBy(running, ({ workload }) => workload.sourceRequest!.replica!.service);
   return [...services].flatMap(([name, replicas]) => {

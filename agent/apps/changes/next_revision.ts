@@ -23,6 +23,7 @@ import { isSameBackups, withBackups } from "../core/service_groups.ts";
 import { desiredReplicas } from "../core/situation.ts";
 import { isLeftStopped, isStoppedInPlace, observe } from "../core/problems.ts";
 import { type Author, checkReleases } from "../validation/token_changes.ts";
+import { sharedWriteKeys } from "../validation/shared_writes.ts";
 import { checkEntry } from "../validation/token_mounts.ts";
 import type { AppChangesOptions, ChangeOptions, Next } from "./types.ts";
 import { baseOf, type Current } from "./current.ts";
@@ -168,6 +169,13 @@ export function nextRevision(
     isWithheld: takeOver !== undefined,
     opensWith: takeOver?.opensWith,
     previous: current?.key ?? "",
+    sharedWrites: services.flatMap(sharedWriteKeys).filter((key) =>
+      current?.revision.sharedWrites.includes(key)
+    ),
+    hasSuggestedStartFirst: current?.revision.hasSuggestedStartFirst,
+    // A repair keeps these lists, and any other change determines them again.
+    databases: baseOf(current)?.databases,
+    sideBySide: baseOf(current)?.sideBySide,
   });
   return {
     revision,

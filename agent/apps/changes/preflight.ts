@@ -1,6 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
+  type AppRevision,
   type Plan,
   type Service,
   type SharedData,
@@ -62,20 +63,21 @@ import { takeOverNodes, withoutPorts } from "../validation/take_over.ts";
 import { laneCount, paceOf } from "../core/update_pace.ts";
 import type { LeftGroup } from "../home_node/left_volumes.ts";
 import type { ImageVolume } from "./image_volumes.ts";
+import { findSideBySide, type SideBySideOptions } from "./side_by_side.ts";
 import { findSingleWorkers } from "./single_workers.ts";
 
 export interface PreflightOptions {
   nodeId: string;
   store: Pick<AppStore, "directories" | "rollout" | "revisions">;
-  core: Pick<ClusterCore, "nodes" | "replicas">;
-  view: Pick<Situation, "absentPrimary" | "isLive">;
+  core: Pick<ClusterCore, "nodes" | "replicas" | "isMember">;
+  view: Pick<Situation, "absentPrimary" | "isLive" | "declaredBy">;
   placer: Pick<Placer, "eligibility">;
-  manager: Pick<WorkloadManager, "preview" | "findListeners">;
+  manager: Pick<WorkloadManager, "preview" | "findListeners" | "findDatabaseServers">;
   network: Pick<PeerNetwork, "peer">;
 }
 
 /** A revision to check. `action` is used at the start of error messages. */
-interface Subject extends Pick<StoredRevision, "key" | "value"> {
+interface Subject extends Pick<StoredRevision, "key" | "value">, Pick<SideBySideOptions, "isDeployed"> {
   action: string;
   signal?: AbortSignal;
   isDryRun?: boolean;
@@ -127,7 +129,9 @@ interface RolloutChanges {
 /** What a revision stores for its rollout, besides the nodes of the replicas. See `AppRevision`. */
 interface RolloutOrder {
   sharedData: SharedData[];
-  singleWorkers: string[];
+  order: Pick<AppRevision, "singleWorkers" | "databases" | "sideBySide">;
+  /** Why `start-first` does not apply, by service name. */
+  obstacles: ReadonlyMap<string, string>;
 }
 
 /** Finds out whether the new replicas of a revision can start, before anything changes. See docs/explanations/applications.md. */
@@ -160,15 +164,22 @@ export class Preflight {
     }
     const failoverWarnings = await this.#checkFailover(application, subject);
     const { value: revision, action, signal } = subject;
-    const singleWorkers = await findSingleWorkers(application, { ...this.#options, revision, signal });
-    const turnover = await this.#turnover(application, { ...subject, singleWorkers });
+    const { store } = this.#options;
+    const serving = store.revisions.get(application, store.rollout(application)?.value.serving ?? "");
+    const [singleWorkers, { obstacles, ...lists }] = await Promise.all([
+      findSingleWorkers(application, { ...this.#options, revision, signal }),
+      findSideBySide(application, { ...subject, ...this.#options, serving, target: revision }),
+    ]);
+    const order = { singleWorkers, ...lists };
+    const turnover = await this.#turnover(application, { ...subject, value: { ...revision, ...order } });
     if (turnover.starts.length === 0) {
       return {
         plannedNodes: {},
         volumeNodes: {},
         forcedOrders: {},
         sharedData: [],
-        singleWorkers,
+        order,
+        obstacles,
         warnings: failoverWarnings,
       };
     }
@@ -234,7 +245,8 @@ export class Preflight {
           plannedNodes,
           volumeNodes: near ?? plan.volumeNodes,
           sharedData: [...shared.values()],
-          singleWorkers,
+          order,
+          obstacles,
           warnings: [...failoverWarnings, ...combined(warned)],
         };
       }
@@ -291,7 +303,7 @@ export class Preflight {
     if (needy.length === 0) return [];
     const requests = needy.map((release) => {
       const replica = { id: "", slot: 1, release };
-      const request = replicaRequest(replica, { application, revision: key, services: value.services });
+      const request = replicaRequest(replica, { application, revision: key, value });
       return withoutSecrets(withoutVolumes(request));
     });
     const others = core.nodes().filter(({ id, life }) => id !== nodeId && life !== "left");
@@ -314,7 +326,7 @@ export class Preflight {
 
   async #turnover(
     application: string,
-    { key, value, action, left, signal, singleWorkers }: Subject & Pick<RolloutOrder, "singleWorkers">,
+    { key, value, action, left, signal }: Subject,
   ): Promise<RolloutChanges> {
     const { store, core, placer, view } = this.#options;
     const { serving = "", servingIds = [], completedIds = [] } = store.rollout(application)?.value ?? {};
@@ -334,15 +346,16 @@ export class Preflight {
     for (const replica of desired.filter(({ id }) => !known.has(id))) {
       const service = replica.release.service;
       rejectSharedDatabase(service, { action });
-      const request = replicaRequest(replica, { application, revision: key, services: value.services });
-      const lanes = laneCount(service.name, [served, value]);
+      const request = replicaRequest(replica, { application, revision: key, value });
+      const lanes = laneCount(service.name, { serving: served, target: value });
       const pace = paceOf(service, { lanes });
       for (
         const instance of blockingReplicas(replica, {
           application,
           others: replaced,
           templates,
-          singleWorkers,
+          serving: served,
+          target: value,
           isRolled: pace !== undefined,
         })
       ) {

@@ -110,6 +110,9 @@ export const LARGE_LAYER_BYTES = 4 << 20;
  * replicas.
  */
 export const DRAIN_MS = 5_000;
+
+/** How long new replicas wait for those of an earlier rollout to exit, in milliseconds. */
+export const SUPERSEDED_MS = 30_000;
 /** Grace period before a missing replica (one that no node reports) is started again, in milliseconds. */
 export const MISSING_MS = 30_000;
 /**

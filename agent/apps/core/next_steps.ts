@@ -23,6 +23,7 @@ import {
   MAX_REVISIONS,
   MISSING_MS,
   READY_MS,
+  SUPERSEDED_MS,
   SWEEP_MS,
   UNDECIDED_MS,
   UNKNOWN_MS,
@@ -127,12 +128,17 @@ function roll(situation: Situation): AppStep[] {
     if (reason !== undefined) return failed(situation, replica, reason);
   }
   const isDesired = new Set(desired.map(({ id }) => id));
+  /** The services whose new replicas wait for an earlier rollout's, so that deploys in a row pile up none. */
+  const crowded = new Set<string | undefined>();
   for (const instance of instances.values()) {
-    const { id } = instance.workload;
-    // Keep the healthy replicas of an earlier, abandoned rollout until the current rollout succeeds, because
-    // they may be receiving requests.
-    if (isDesired.has(id) || serving.has(id) || isServing(instance.workload)) continue;
-    starts.stop(instance, delayOf(situation, instance));
+    const { isLive, workload, workload: { id } } = instance;
+    if (isDesired.has(id) || serving.has(id)) continue;
+    if (!isServing(workload)) starts.stop(instance, delayOf(situation, instance));
+    if (starts.rolling.keeps(instance) || !isSuperseded(situation, instance)) continue;
+    if (isServing(workload)) starts.stop(instance, DRAIN_MS);
+    if (isLive && !hasEnded(workload) && !memory.hasHeld(`superseded ${id}`, SUPERSEDED_MS, nowMs)) {
+      crowded.add(serviceOf(workload));
+    }
   }
   for (const replica of starts.rolling.returning) {
     const limitMs = READY_MS + (replica.release.service.template.health?.startPeriodMs ?? 0);
@@ -143,9 +149,10 @@ function roll(situation: Situation): AppStep[] {
   let areReady = !starts.turns.isReturning && !starts.rolling.isUnfinished;
   for (const replica of desired) {
     const { id, release: { service } } = replica;
+    if (instances.has(id) && !serving.has(id)) starts.protect(replica);
     if (isOver(situation, replica)) continue;
     if (!serving.has(id) && !isReady(situation, replica)) areReady = false;
-    if (instances.has(id) || staysDown(situation, id)) continue;
+    if (instances.has(id) || staysDown(situation, id) || crowded.has(service.name)) continue;
     const wait = waitOf(situation, service);
     if (wait === undefined) starts.rollOut(replica);
     else if (wait.hasLimit && memory.hasHeld(`waiting ${id}`, READY_MS, nowMs)) {
@@ -393,6 +400,22 @@ function delayOf(situation: Situation, instance: ListedInstance): number {
     return situation.isKnown(revisionOf(instance)) ? ARRIVAL_MS : UNKNOWN_MS;
   }
   return situation.rollout.phase === "done" ? DRAIN_MS : 0;
+}
+
+/**
+ * Returns whether a replica of an earlier rollout is no longer needed. The replica of an abandoned rollout
+ * receives requests, and so is needed, unless a serving or a later replica of its service works.
+ */
+function isSuperseded(situation: Situation, instance: ListedInstance): boolean {
+  const { rollout, instances } = situation;
+  if (isOfNewerRevision(situation, instance) || awaitsSuccessor(situation, instance)) return false;
+  const number = numberOf(revisionOf(instance));
+  return number <= numberOf(rollout.serving) ||
+    instances.values().some((other) =>
+      other.isLive && isServing(other.workload) &&
+      serviceOf(other.workload) === serviceOf(instance.workload) &&
+      (rollout.servingIds.includes(other.workload.id) || numberOf(revisionOf(other)) > number)
+    );
 }
 
 function isOfNewerRevision({ revision: desired }: Situation, instance: ListedInstance): boolean {

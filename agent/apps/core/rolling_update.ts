@@ -180,7 +180,7 @@ export class RollingUpdate {
       rollout.drainedIds.some((id) => instances.get(id)?.workload.sourceRequest?.replica?.service === name)
     );
     if (!isUpdate && !isReturn) return undefined;
-    const lanes = laneCount(name, [serving, target]);
+    const lanes = laneCount(name, { serving, target });
     const service = target.services.find((each) => each.service.name === name)?.service;
     const forcedOrder = Object.hasOwn(target.forcedOrders, name) ? target.forcedOrders[name] : undefined;
     const pace = service && paceOf(service, { lanes, forcedOrder });

@@ -12,6 +12,7 @@ import { READY_MS, SWEEP_MS } from "./limits.ts";
 import { hasCompleted, isBeingStopped, waitOf } from "./readiness.ts";
 import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
+import { databasesLeftBy } from "./update_order.ts";
 
 /**
  * The replicas that make up one member of a stateful set, a group whose members are updated one at a time.
@@ -42,7 +43,8 @@ export class SetTurns {
     const { application, instances, serving, target, rollout, declaredBy } = situation;
     const obsolete = [...instances.values()].filter(({ workload }) => !desired.has(workload.id));
     if (serving === undefined || (obsolete.length === 0 && rollout.phase !== "rolling")) return;
-    const releases = [...serving.services, ...target.services];
+    const releases = [...serving.services, ...target.services]
+      .filter(({ service }) => databasesLeftBy(service.name, situation).length === 0);
     const sets = statefulSets(
       releases,
       (service) => declaredBy(slotId({ application, service, slot: 1 })).length > 0,

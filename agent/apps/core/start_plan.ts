@@ -6,9 +6,9 @@ import {
   type WorkloadState,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
+  type AppRevision,
   type HaltedReplica,
   HaltedReplicaSchema,
-  type ServiceRelease,
   type SharedData,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
@@ -28,7 +28,8 @@ import { groupWith } from "../../spec/service_groups.ts";
 import { absentWriterReason, exclusiveShares, writeSameShare } from "../../spec/shares.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
 import { decideFailover, failoverOf } from "../../spec/failover.ts";
-import { MISSING_MS, SWEEP_MS } from "./limits.ts";
+import { imageOf } from "./image_versions.ts";
+import { MISSING_MS, SWEEP_MS, UNREACHABLE_MS } from "./limits.ts";
 import { isBeingStopped, isHealthOptional } from "./readiness.ts";
 import { RollingUpdate } from "./rolling_update.ts";
 import { SetTurns } from "./set_turns.ts";
@@ -40,11 +41,11 @@ import {
   type Situation,
   slotIdOf,
 } from "./situation.ts";
+import { conflictsOnDatabase, databasesLeftBy, runsSideBySide, type Update } from "./update_order.ts";
 
 /**
  * Collects the steps that start and stop replicas. A replica starts on the node that has its data, after the
- * old replicas that use its volumes or write to its bind-mounted host directories have stopped. Members of a
- * stateful set stop one at a time.
+ * old replicas on that data have stopped (update_order.ts). Members of a stateful set stop one at a time.
  */
 export class StartPlan {
   /**
@@ -62,6 +63,10 @@ export class StartPlan {
    * spawn request that a node publishes may omit mounts.
    */
   readonly #templates = new Map<string, VmSpawnRequest>();
+  /** The desired replicas by slot id. */
+  readonly #bySlot: ReadonlyMap<string, DesiredReplica>;
+  /** The instances that are not desired. */
+  readonly #obsolete: readonly ListedInstance[];
   readonly #starting: DesiredReplica[];
   /**
    * The new replicas that cannot start yet. Each waits until the running instances in `others` have stopped.
@@ -83,16 +88,21 @@ export class StartPlan {
     for (const { id, release: { service } } of [...desiredReplicas(serving), ...desiredReplicas(target)]) {
       this.#templates.set(id, service.template);
     }
+    this.#bySlot = new Map(desired.map((each) => [slotIdOf(situation.application, each), each]));
+    this.#obsolete = [...situation.instances.values()].filter(({ workload }) =>
+      !this.#desired.has(workload.id)
+    );
     this.#starting = desired.filter(({ id }) => memory.isBusy(`start ${id}`));
   }
 
   /**
-   * Returns all collected steps. A `stopFirst` service is stopped only after the new image has been pulled
-   * for all of its replicas.
+   * Returns all collected steps. A service whose replicas stop together is stopped only after the new image
+   * has been pulled for all of them.
    */
   finish(): AppStep[] {
     for (const { replica: { release: { service } }, others } of this.#blocked.splice(0)) {
-      if (service.stopFirst && this.#pulling.has(service.name)) continue;
+      const stopsTogether = service.stopFirst || databasesLeftBy(service.name, this.#situation).length > 0;
+      if (stopsTogether && this.#pulling.has(service.name)) continue;
       if (this.turns.take(others) && this.rolling.drain(others)) this.#clear(others);
     }
     this.#clear(this.rolling.replaced.filter((instance) => this.rolling.drain([instance])));
@@ -160,12 +170,24 @@ export class StartPlan {
    * cannot start workloads, the volumes fail over to a mirror.
    */
   rollOut(replica: DesiredReplica): void {
+    const { memory, nowMs, isStopped } = this.#situation;
+    // An old replica on an unreachable node may still use a database. It can be stopped once its node is back
+    // or it has failed over.
+    const isAwaited = ({ isLive, workload }: ListedInstance) =>
+      !isLive && !isStopped(workload.id) && !memory.hasHeld(`absent ${workload.id}`, UNREACHABLE_MS, nowMs);
+    if (this.#onSameDatabase(replica).filter(isAwaited).length > 0) return;
     const primary = ailingPrimary(replica.release.service.template, {
       view: this.#situation,
       instances: this.#situation.instances.values(),
       templates: this.#templates.values(),
     });
     this.start(replica, primary && this.#predecessor(replica) === undefined ? primary : undefined);
+  }
+
+  /** Stops the old replicas that have reappeared on the database of a new replica, as after a failover. */
+  protect(replica: DesiredReplica): void {
+    const others = this.#onSameDatabase(replica).filter(({ isLive }) => isLive);
+    if (others.length > 0) this.#blocked.push({ replica, others });
   }
 
   /**
@@ -186,7 +208,12 @@ export class StartPlan {
       return;
     }
     const lane = this.rolling.blockingReplicas(id);
-    const conflicting = this.#blockingReplicas(replica, lane !== undefined);
+    const conflicting = blockingReplicas(replica, {
+      ...this.#situation,
+      others: this.#obsolete,
+      templates: this.#templates,
+      isRolled: lane !== undefined,
+    });
     const others = [...new Set([...conflicting, ...lane ?? []])];
     const halted = rollout.halted.find((each) => each.id === id);
     const dataOn = this.#nodeWithData(replica);
@@ -197,7 +224,12 @@ export class StartPlan {
       return;
     }
     if (others.length > 0) {
-      if (this.#hasImage(replica, others)) this.#blocked.push({ replica, others });
+      // Replicas that stop for a migration job should not also stay down for the pull of their own new image.
+      const pulled = this.#onSameDatabase(replica).filter(({ isLive }) => isLive).map((old) => {
+        const successor = this.#bySlot.get(old.workload.sourceRequest!.replica!.slotId);
+        return successor === undefined || successor === replica || this.#hasImage(successor, [old]);
+      });
+      if (this.#hasImage(replica, others) && !pulled.includes(false)) this.#blocked.push({ replica, others });
       else this.#pulling.add(release.service.name);
       return;
     }
@@ -318,17 +350,9 @@ export class StartPlan {
     return false;
   }
 
-  #blockingReplicas(replica: DesiredReplica, isRolled: boolean): ListedInstance[] {
-    const { application, instances, target: { sharedData, singleWorkers } } = this.#situation;
-    const others = [...instances.values()].filter(({ workload }) => !this.#desired.has(workload.id));
-    return blockingReplicas(replica, {
-      application,
-      others,
-      templates: this.#templates,
-      sharedData,
-      singleWorkers,
-      isRolled,
-    });
+  #onSameDatabase(replica: DesiredReplica): ListedInstance[] {
+    const { serving, target } = this.#situation;
+    return this.#obsolete.filter(({ workload }) => isOnSameDatabase(workload, { replica, serving, target }));
   }
 
   /**
@@ -404,7 +428,7 @@ export class StartPlan {
       application,
       applicationId: applicationIdOf(hasFailed ? serving! : target),
       revision: hasFailed ? rollout.serving : revision,
-      services: (hasFailed ? serving! : target).services,
+      value: hasFailed ? serving! : target,
       imageDigest: this.#digest(replica),
       healthIsOptional: isHealthOptional(this.#situation, replica.release.service),
     });
@@ -461,24 +485,25 @@ export function followsDirectories({ slot, release }: DesiredReplica, earlier: V
 }
 
 /**
- * Returns the spawn request for a replica. `revision` is the key of the revision that contains `services`.
+ * Returns the spawn request for a replica. `revision` is the key of the revision `value`.
  */
 export function replicaRequest(
   replica: DesiredReplica,
-  { application, applicationId, revision, services, imageDigest, healthIsOptional }: {
+  { application, applicationId, revision, value, imageDigest, healthIsOptional }: {
     application: string;
     applicationId?: string;
     revision: string;
-    services: readonly ServiceRelease[];
+    value: Pick<AppRevision, "services" | "sideBySide">;
     imageDigest?: string;
     healthIsOptional?: boolean;
   },
 ): VmSpawnRequest {
   const { slot, release } = replica;
   const service = release.service;
-  const declared = services.find((each) => each.service.name === service.name)?.service ?? service;
-  const sharers = services.map((release) => release.service)
-    .filter(({ name, template }) => name !== service.name && shareData(declared.template, template));
+  const declared = value.services.find((each) => each.service.name === service.name)?.service ?? service;
+  const sharers = value.services.map((release) => release.service).filter(({ name, template }) =>
+    (name !== service.name || runsSideBySide(value, name)) && shareData(declared.template, template)
+  );
   const hostname: string | undefined = release.hostnames[replica.id];
   // The first slot may always start, so that exactly one of the replicas that start together gets a database.
   // A global service has no such slot, because a node that joins may take any free one.
@@ -509,32 +534,33 @@ export function replicaRequest(
 /**
  * Returns the replicas in `others` that must stop before `replica` starts:
  *
- * - the replicas that use its data
+ * - the replicas that use its files, or an old image on one of its databases, unless they run side by side
  * - all replicas of its service, if they would listen in the same network namespace
  * - all replicas of its service, if the service has `stopFirst` and no rolling update
  * - all replicas of its service that have not ended, if the service is a single worker
  *
- * For a global replica, only its own node is considered. `templates` has the templates of `others` by
+ * For a global replica, only databases count on other nodes. `templates` has the templates of `others` by
  * workload id, because a published spawn request may omit mounts.
  */
 export function blockingReplicas(
   replica: DesiredReplica,
-  { application, others, templates, sharedData = [], singleWorkers, isRolled }: {
+  { application, others, templates, serving, target, isRolled }: Update & {
     application: string;
     others: readonly ListedInstance[];
     templates: ReadonlyMap<string, VmSpawnRequest>;
-    /** Pairs of new and earlier services that write to the same files. See `AppRevision.shared_data`. */
-    sharedData?: readonly SharedData[];
-    /** See `AppRevision.single_workers`. */
-    singleWorkers: readonly string[];
     isRolled: boolean;
   },
 ): ListedInstance[] {
   const ownSlot = slotIdOf(application, replica);
   const { node, release: { service } } = replica;
+  const { sharedData, singleWorkers } = target;
+  const overlapping = target.services.map((each) => each.service).filter(({ name, template }) =>
+    runsSideBySide(target, name) && shareData(service.template, template)
+  ).map(({ name }) => name);
   const { networkMode } = service.template;
   const sharesPorts = networkMode === "host" || joinedWorkload({ networkMode }) !== undefined;
   return others.filter(({ isLive, nodeId, workload }) => {
+    if (isLive && isOnSameDatabase(workload, { replica, serving, target })) return true;
     if (!isLive || (node !== undefined && node.id !== nodeId)) return false;
     const { sourceRequest } = workload;
     const theirs = templates.get(workload.id) ?? sourceRequest;
@@ -548,10 +574,21 @@ export function blockingReplicas(
     const isPredecessor = sourceRequest?.replica?.slotId === ownSlot &&
       ([sourceRequest, theirs!].map(asBindMounts).some(hasData) || exclusiveShares(theirs!).length > 0);
     const hasSameMounts = sharesMounts([service.name, sourceRequest?.replica?.service], sharedData);
-    return isReplaced || isPredecessor || hasSameMounts ||
+    if (isReplaced) return true;
+    if (overlapping.includes(sourceRequest?.replica?.service ?? "")) return false;
+    return isPredecessor || hasSameMounts ||
       (theirs !== undefined &&
         (shareFiles(service.template, theirs) || writeSameShare(service.template, theirs)));
   });
+}
+
+/** Reports whether an old replica must stop before the new `replica` starts on a database that both use. */
+function isOnSameDatabase(
+  workload: WorkloadState,
+  { replica: { release: { service } }, ...update }: Update & { replica: DesiredReplica },
+): boolean {
+  const old = imageOf(workload.sourceRequest!.replica!.service, workload.sourceRequest!);
+  return !hasEnded(workload) && conflictsOnDatabase([old, imageOf(service.name, service.template)], update);
 }
 
 /**

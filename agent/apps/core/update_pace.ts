@@ -8,6 +8,7 @@ import { writtenDirectories } from "../../spec/directories.ts";
 import { exclusiveShares } from "../../spec/shares.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { joinedService, joinedWorkload } from "../../spec/namespaces.ts";
+import { databasesLeftBy, type Update } from "./update_order.ts";
 
 /** How a rolling update replaces the replicas of a service. */
 export interface Pace {
@@ -24,8 +25,9 @@ export interface Pace {
  * of lanes, or 0 if the service cannot have a rolling update, for example because two versions cannot run
  * together.
  */
-export function laneCount(name: string, revisions: readonly (AppRevision | undefined)[]): number {
-  return Math.min(...revisions.map((revision) => {
+export function laneCount(name: string, { serving, target }: Update): number {
+  if (databasesLeftBy(name, { serving, target }).length > 0) return 0;
+  return Math.min(...[serving, target].map((revision) => {
     const release = revision?.services.find(({ service }) => service.name === name);
     return release !== undefined && canRoll(release.service) ? release.replicaIds.length : 0;
   }));

@@ -51,7 +51,7 @@ export function dataNotes(
  * is on a different node than the service, or on an unreachable one.
  */
 function directoryNote(
-  { name, template }: Service,
+  { name, template, startFirst }: Service,
   { uses, isReachable, isInPlace, action }: DataNotesOptions & { action: string },
 ): { text: string; isRisk: boolean }[] {
   const paths = pinnedDirectories(template);
@@ -74,7 +74,8 @@ function directoryNote(
     : nodes.size === 0
     ? `will stay on the node on which it first uses ${directories}`
     : `stays on ${[...nodes].join(" and ")}, where its data in ${directories} is`;
-  const stopsFirst = ["update", "recreate"].includes(action) && writtenDirectories(template).length > 0;
+  const stopsFirst = ["update", "recreate"].includes(action) && !startFirst &&
+    writtenDirectories(template).length > 0;
   const isRisk = named === undefined ? known.some(({ nodeId }) => !isReachable(nodeId)) : left !== undefined;
   return [{
     text: `${name} ${place}${stopsFirst ? "; it stops before its new version starts" : ""}`,

@@ -1,15 +1,16 @@
 /**
- * Decides whether several replicas of a service may write to the same data. They may if the service's
- * definition declares them, or the client consents. They never may on a database's directory.
+ * Decides whether several replicas or versions of a service may write to the same data. They may if the service's
+ * definition declares several replicas, or the client has consented once. They never may on a database's directory.
  *
  * @module
  */
 
 import type { Mount } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppRevision, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { databaseAt, sharedDatabaseReason } from "../../../runtime/volumes/databases.ts";
 import { commonWrites } from "../../spec/directories.ts";
 import { replicaCount } from "../core/releases.ts";
+import { runsSideBySide } from "../core/update_order.ts";
 import { MissingConsent } from "./consent.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 
@@ -43,24 +44,41 @@ export function rejectSharedDatabase(
   }
 }
 
-/**
- * Throws `precondition` with the tag "shared-writes" if the data of a service would get a second writer that the
- * service's definition does not declare. `before` are the services before the change.
- */
-export function rejectUndeclaredWriters(
-  services: readonly Service[],
-  { before, action }: { before: readonly Service[]; action: string },
-): void {
+/** Returns the entries of `AppRevision.shared_writes` that a second writer of a service's data needs. */
+export function sharedWriteKeys(service: Service): string[] {
   // The owner has consented to several writers for the mounts in `shared_folders`, which are not pinned.
-  const exclusive = (service: Service) => sharedWrites(service).filter(({ pinned }) => pinned !== false);
-  const problems = services.flatMap((service) => {
+  return commonWrites(service).filter(({ pinned }) => pinned !== false)
+    .map(({ target }) => `${service.name}:${target}`);
+}
+
+/**
+ * Returns a new revision's `shared_writes`: the inherited consents, and those that its replicas and `start-first`
+ * need. Throws `precondition` with the tag "shared-writes" if data would get a second writer that is neither
+ * declared nor accepted. `before` are the services before the change.
+ */
+export function acceptSharedWrites(
+  revision: AppRevision,
+  { before, isAccepted, action }: { before: readonly Service[]; isAccepted: boolean; action: string },
+): string[] {
+  const known = [
+    ...revision.sharedWrites,
+    ...before.filter((each) => replicaCount(each) > 1).flatMap(sharedWriteKeys),
+  ];
+  const accepted = new Set(revision.sharedWrites);
+  const problems = revision.services.flatMap(({ service }) => {
     const { name, replicas = 1, declaredReplicas = replicas } = service;
-    const shared = before.filter((each) => each.name === name).flatMap(exclusive).map(({ target }) => target);
-    const targets = exclusive(service).map(({ target }) => target).filter((each) => !shared.includes(each));
-    if (declaredReplicas > 1 || targets.length === 0) return [];
-    return `${replicas} replicas of "${name}" would write to the same data in "${targets.join('", "')}"`;
+    const isScaled = replicaCount(service) > 1 && declaredReplicas <= 1;
+    if (!isScaled && !runsSideBySide(revision, name)) return [];
+    const keys = sharedWriteKeys(service);
+    for (const key of keys) accepted.add(key);
+    const targets = keys.filter((key) => !known.includes(key)).map((key) => key.slice(name.length + 1));
+    if (isAccepted || declaredReplicas > 1 || targets.length === 0) return [];
+    const writers = isScaled
+      ? `${replicas} replicas of "${name}"`
+      : `with start-first, two versions of "${name}"`;
+    return `${writers} would write to the same data in "${targets.join('", "')}"`;
   });
-  if (problems.length === 0) return;
+  if (problems.length === 0) return [...accepted];
   const risk = `${
     problems.join(", and ")
   }. That can corrupt the data, unless the program is made for several writers`;

@@ -23,6 +23,8 @@ export const CHECKPOINT_RUNS_LEVEL = 2;
 export const BORROWED_VOLUMES_LEVEL = 2;
 /** The feature level from which a node keeps the spare of any image that can fail over. */
 export const SPARE_IMAGES_LEVEL = 2;
+/** The feature level from which a controller counts databases as data, and applies `start-first` to volumes. */
+export const UPDATE_ORDER_LEVEL = 3;
 
 /** Returns the feature level that a node announces in its tags; 0 for release 0.4.0. */
 export function featureLevelOf(tags: Readonly<Record<string, string>>): number {

@@ -24,7 +24,7 @@ import { mountedImages } from "../../spec/mounted_images.ts";
 import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
-import { expectsTraffic, isSingle, serviceExpectsTraffic } from "../../spec/traffic.ts";
+import { expectsTraffic, hasDependents, isSingle, serviceExpectsTraffic } from "../../spec/traffic.ts";
 import { findListeners } from "../placement/listeners.ts";
 import { movesStopFirst } from "./core/move_order.ts";
 
@@ -147,6 +147,11 @@ export class VolumeReceiver implements IncomingVolumes {
         : isSingle(service) && !serviceExpectsTraffic(service);
     });
     if (candidates.length === 0) return false;
+    const services = releases.map(({ service }) => service);
+    const isUncalled = releases.some(({ service, replicaIds }) =>
+      replicaIds.some((each) => candidates.includes(each)) && !hasDependents(service.name, services)
+    );
+    if (isUncalled) return true;
     const listening = await findListeners(candidates, { nodeId: from, network, signal });
     return listening.length < candidates.length;
   }

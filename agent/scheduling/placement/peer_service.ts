@@ -115,6 +115,7 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
     },
     findSources: async ({ paths, application }) => ({ paths: await manager.findSources(paths, application) }),
     findListeners: async ({ ids }) => ({ ids: await manager.findListeners(ids) }),
+    findDatabases: async ({ ids }) => ({ ids: await manager.findDatabaseServers(ids) }),
     checkNodes: ({ nodeIds }) => ({ unreachableNodeIds: core.unreachable(nodeIds) }),
     async cordon({ cordoned }) {
       await (cordoned ? local.cordon() : local.uncordon());

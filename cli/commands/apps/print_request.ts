@@ -62,7 +62,7 @@ function requestJson(
     minCopies: options.minCopies,
     pullPolicy: options.pull,
     keepsBuilds: options.build === false,
-    allowsSharedWrites: Boolean(options.scale?.length && options.yes),
+    allowsSharedWrites: Boolean(options.yes),
     dryRun: options.dryRun,
   });
   return `${toJsonString(DeployRequestSchema, request, { prettySpaces: 2 })}\n`;

@@ -72,7 +72,7 @@ export async function runUp(given: readonly string[], options: DeployOptions, io
     return await printRequest(project, { ...options, services, recreated }, io);
   }
   // The agent may ask for consent to a second writer in a check that precedes the deployment.
-  const allowsSharedWrites = Boolean(options.scale?.length && (options.yes || options.dryRun));
+  const allowsSharedWrites = Boolean(options.yes || options.dryRun);
   return await withChangeConsent(
     (consent) => upOrMigrate(given, { ...options, allowsSharedWrites, ...consent }, io),
     { action: "Cannot deploy", options, io },

@@ -1,6 +1,5 @@
 import { posix } from "node:path";
 import { commonDirectory, isPinned, overlaps, writtenDirectories } from "../../../agent/spec/directories.ts";
-import { exclusiveShares } from "../../../agent/spec/shares.ts";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { printable } from "../../output/mod.ts";
 import type { ServiceDraft } from "../service_draft.ts";
@@ -51,28 +50,14 @@ export function readExcludedDirectories(value: Value, { template, service }: Ser
 }
 
 /**
- * Applies `max_replicas_per_node` and `update_config.order` from a service's `deploy` section. Their effect
- * depends on whether bind mounts tie the service to one node.
+ * Applies `max_replicas_per_node` from a service's `deploy` section. Its effect depends on whether bind
+ * mounts tie the service to one node.
  */
 export function completeDirectories({ section, project, template }: ServiceDraft): void {
   const deploy = entryOf(section, "deploy");
   const maximum = entryOf(entryOf(deploy, "placement"), "max_replicas_per_node");
   template.onePerNode = maximum !== undefined && textOf(maximum) === "1" && template.mounts.some(isPinned);
   if (maximum !== undefined && !template.onePerNode) project.notes.action(maximum, "it has no effect");
-  const order = entryOf(entryOf(deploy, "update_config"), "order");
-  if (order === undefined || textOf(order) !== "start-first") return;
-  const [directory] = [...writtenDirectories(template), ...exclusiveShares(template)];
-  if (template.mounts.some(({ type }) => type === "volume")) {
-    project.notes.detail(order, "it has no effect: a service with volumes stops first");
-  } else if (directory !== undefined) {
-    project.notes.action(
-      order,
-      `it has no effect: the service writes to ${
-        printable(directory)
-      }, so it stops first; if two versions may ` +
-        "write there at once, list the directory in x-hypercore.shared_folders",
-    );
-  }
 }
 
 /**

@@ -1088,6 +1088,7 @@ export type Replica = Message<"cluster.services.api.Replica"> & {
   /**
    * The other services of the same application revision that may share this replica's data, because they use
    * the same volumes or write to the same host directories. The node lets no other service use that data.
+   * Includes the replica's own service if the replica may start beside the one that it replaces.
    *
    * @generated from field: repeated string sharers = 7;
    */

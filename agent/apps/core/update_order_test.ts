@@ -1,0 +1,107 @@
+import assert from "node:assert/strict";
+import { AppBench, type Services } from "./testing.ts";
+
+const DB = { image: "db:v1", volume: "data" };
+const on = (service: string, condition = "started") => ({ dependsOn: [{ service, condition }] });
+
+/** Deploys services of which "db" is a database, and lets the rollout end unless `ms` is given. */
+function deploy(bench: AppBench, services: Services, { ms = 600_000 } = {}): void {
+  const revision = bench.revisions.get(bench.deploy(services))!;
+  revision.databases = ["db", "standby"];
+  revision.sideBySide = Object.keys(services).filter((name) => services[name].startFirst);
+  bench.advance(ms);
+}
+
+/** Returns the images of the containers on live nodes that have not exited. */
+function images(bench: AppBench): string[] {
+  return bench.replicas().filter(({ isLive, workload }) => isLive && workload.status !== "completed")
+    .map(({ workload }) => workload.sourceRequest!.imageRef);
+}
+
+function neverTogether(bench: AppBench, [old, next]: [RegExp, RegExp]): void {
+  bench.check = () => {
+    const all = images(bench);
+    assert(!all.some((each) => old.test(each)) || !all.some((each) => next.test(each)), all.join());
+  };
+}
+
+Deno.test("old images stop before any new image starts on their database, also in a rolling update", () => {
+  const bench = new AppBench();
+  const site = (tag: string): Services => ({
+    db: DB,
+    migrate: { image: `job:${tag}`, command: "job", ...on("db") },
+    web: { image: `app:${tag}`, replicas: 3, updateParallelism: 1, ...on("migrate", "completed") },
+    worker: { image: `worker:${tag}`, ...on("db") },
+    docs: { image: `docs:${tag}` },
+  });
+  deploy(bench, site("v1"));
+  neverTogether(bench, [/^(app|worker):v1/, /^(app|job|worker):v2/]);
+  bench.log.length = 0;
+  deploy(bench, site("v2"));
+  assert.equal(bench.phase, "done");
+  const first = (step: string) => bench.log.findIndex((each) => each.startsWith(step));
+  assert(
+    bench.log.findLastIndex((each) => each.startsWith("pull web")) < first("halt web"),
+    bench.log.join(),
+  );
+  assert(first("start docs") < first("stop docs") && first("halt docs") < 0 && first("halt db") < 0);
+});
+
+Deno.test("a service keeps serving on its database while only its settings change", () => {
+  const bench = new AppBench();
+  deploy(bench, { db: DB, web: { image: "web:v1", ...on("db") } });
+  deploy(bench, { db: DB, web: { image: "web:v1", command: "other", ...on("db") } });
+  assert.deepEqual([bench.phase, bench.log.filter((each) => each.startsWith("halt"))], ["done", []]);
+});
+
+Deno.test("a database and its standby are still updated one after the other", () => {
+  const bench = new AppBench();
+  const pair = (image: string) => ({ db: { ...DB, image }, standby: { image, volume: "copy", ...on("db") } });
+  deploy(bench, pair("db:v1"));
+  bench.check = () => assert(bench.running.length > 0);
+  deploy(bench, pair("db:v2"));
+  assert.deepEqual(bench.running, ["db.1 v2", "standby.1 v2"]);
+});
+
+Deno.test("an old replica that fails over during the update never meets the new image", () => {
+  const bench = new AppBench();
+  deploy(bench, { db: { image: "db:v1" }, web: { image: "web:v1", ...on("db") } });
+  bench.kill("n1");
+  neverTogether(bench, [/web:v1/, /web:v2/]);
+  deploy(bench, { db: { image: "db:v1" }, web: { image: "web:v2", ...on("db") } });
+  assert.deepEqual([bench.phase, bench.running], ["done", ["db.1 v1", "web.1 v2"]]);
+});
+
+Deno.test("with start-first, a service runs throughout on its volume and database, and its worker does not", () => {
+  const bench = new AppBench();
+  const site = (tag: string): Services => ({
+    db: DB,
+    web: { image: `web:${tag}`, volume: "uploads", startFirst: true, ...on("db") },
+    worker: { image: `worker:${tag}`, volume: "uploads", ...on("db") },
+  });
+  deploy(bench, site("v1"));
+  neverTogether(bench, [/worker:v1/, /:v2/]);
+  deploy(bench, site("v2"));
+  assert.deepEqual(bench.running, ["db.1 v1", "web.1 v2", "worker.1 v2"]);
+  assert.deepEqual(bench.log.filter((each) => each.startsWith("halt")), ["halt worker.1 v1"]);
+});
+
+Deno.test("deploys in a row never run more than two versions of a service", () => {
+  const bench = new AppBench();
+  bench.check = () => assert(images(bench).length <= 4, images(bench).join());
+  for (let version = 1; version <= 6; version++) {
+    deploy(bench, { web: { image: `web:v${version}`, replicas: 2 } }, { ms: 100 });
+    while (bench.phase === "rolling") bench.advance(100);
+    assert.equal(bench.phase, "done");
+  }
+});
+
+Deno.test("rollouts that replace each other leave no replicas behind", () => {
+  const bench = new AppBench();
+  deploy(bench, { web: { image: "web:v1" } });
+  bench.check = () => assert(images(bench).filter((each) => each.startsWith("web")).length <= 2);
+  for (let version = 2; version <= 6; version++) {
+    deploy(bench, { web: { image: `web:v${version}` }, slow: { image: "slow:large" } }, { ms: 10_000 });
+    assert.deepEqual(bench.running, ["web.1 v1", `web.1 v${version}`]);
+  }
+});

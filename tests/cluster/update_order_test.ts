@@ -1,0 +1,72 @@
+import assert from "node:assert/strict";
+import { runCli } from "../../cli/testing/run_cli.ts";
+import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { clientOf, startNodes } from "./nodes.ts";
+
+const server = (image: string, keys = {}) => ({ image, healthcheck: { test: ["CMD", "true"] }, ...keys });
+const START_FIRST = { deploy: { update_config: { order: "start-first" } } };
+const UPLOADS = { volumes: ["uploads:/uploads"] };
+
+Deno.test("an update follows one rule for databases, volumes and start-first", async (t) => {
+  await using cluster = await startNodes(["n1"]);
+  const [node] = cluster.nodes;
+  const { engine, dataDir } = node;
+  engine.onExec = withoutShell();
+  const cwd = `${dataDir}/shop`;
+  await Deno.mkdir(cwd);
+  const env = { HYPERCORE_API: `127.0.0.1:${node.running.apiAddress.port}`, HYPERCORE_DATA_DIR: dataDir };
+  /** The running images of the same program, at the start of each image. */
+  const beside = new Map<string, string[]>();
+  const create = engine.create.bind(engine);
+  engine.create = async (spec, options) => {
+    const running = (await engine.list()).filter(({ status }) => status === "running").map(({ image }) =>
+      image
+    );
+    beside.set(spec.image, running.filter((image) => image.startsWith(spec.image.split(":")[0])));
+    return await create(spec, options);
+  };
+  const cli = async (line: string, expected = 0) => {
+    const { code, out, err } = await runCli(line.split(" "), { cwd, env });
+    assert.equal(code, expected, `${line}: ${err}`);
+    return err + out;
+  };
+  let db = server("store:1", { volumes: ["data:/data"] });
+  const write = (version: number, keys = {}) => {
+    const web = server(`web:${version}`, { ports: ["8080:80"], depends_on: ["db"], ...keys });
+    const file = { services: { db, web }, volumes: { data: {}, uploads: {} } };
+    return Deno.writeTextFile(`${cwd}/compose.yaml`, JSON.stringify(file));
+  };
+
+  await t.step(
+    "a service stops first on its database, and up suggests the key once",
+    async () => {
+      await write(1);
+      await cli("up");
+      const [{ path }] = (await clientOf(node, VolumeService).list({})).volumes;
+      await Deno.mkdir(path, { recursive: true });
+      await Deno.writeTextFile(`${path}/PG_VERSION`, "17");
+      await write(2);
+      assert.match(await cli("up"), /requests to web wait .*order: start-first/);
+      await write(3);
+      assert.doesNotMatch(await cli("up"), /start-first/);
+      assert.deepEqual([beside.get("web:2"), beside.get("web:3")], [[], []]);
+    },
+  );
+  await t.step("start-first on a volume needs consent once, which update and scale remember", async () => {
+    await write(3, UPLOADS);
+    await cli("up");
+    await write(4, { ...UPLOADS, ...START_FIRST });
+    assert.match(await cli("up", 2), /two versions of "web" would write to the same data in "\/uploads"/);
+    await cli("up --yes");
+    await cli("update shop/web --image web:5");
+    assert.deepEqual([beside.get("web:4"), beside.get("web:5")], [["web:3"], ["web:4"]]);
+    for (const count of [2, 1, 2]) await cli(`scale shop/web=${count}`);
+  });
+  await t.step("start-first has no effect on a database", async () => {
+    db = { ...db, image: "store:2", ...START_FIRST };
+    await write(5, { ...UPLOADS, ...START_FIRST });
+    assert.match(await cli("up"), /start-first has no effect on db: it is a database/);
+    assert.deepEqual(beside.get("store:2"), []);
+  });
+});
