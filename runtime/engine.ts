@@ -156,6 +156,8 @@ export interface ContainerEngine extends AsyncDisposable {
    * volumes expired.
    */
   wasFenced(id: string): Promise<boolean>;
+  /** Returns whether the watchdog has frozen a container, because the copies of one of its volumes do not answer. */
+  isFrozen(id: string): boolean;
   /** Returns whether a running container listens on a TCP or UDP socket, other than on loopback. */
   isListening(container: ContainerInfo, options: { signal: AbortSignal }): Promise<boolean>;
   /**

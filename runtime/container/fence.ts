@@ -5,8 +5,9 @@ import { readIfThere } from "../kernel/kernel_files.ts";
 import { signalProcess } from "../lib/command.ts";
 import { cannot, isDiskFull, reasonOf } from "../lib/errors.ts";
 import { overwriteFile, writeAtomically } from "../lib/files.ts";
-import { heartbeatRecord, heartbeatSentMs, uptimeMs } from "../mirror/heartbeat.ts";
+import { DUE_RECORD, heartbeatRecord, heartbeatSentMs, uptimeMs } from "../mirror/heartbeat.ts";
 import { MANAGED_DIRECTORY_PREFIX } from "../managed_directories/store.ts";
+import { FROZEN_MARK, parentCgroup } from "./frozen.ts";
 import watchdog from "./watchdog.sh" with { type: "text" };
 
 /**
@@ -20,6 +21,11 @@ const WATCHDOG = watchdog.replace(/^ *#.*\n/gm, "");
  * passed.
  */
 export const WAIT_SECONDS = 10;
+/**
+ * How long a volume's heartbeat may wait for the copies before the watchdog freezes the volume's containers, in
+ * milliseconds. After a pause of two seconds in the network, TCP retransmits within about 3.3 seconds.
+ */
+export const FREEZE_MS = 3_500;
 
 /** The time at which the lease on one of a container's volumes expires. */
 export interface Deadline {
@@ -28,7 +34,7 @@ export interface Deadline {
   /**
    * Set for a mirrored volume, whose lease is also renewed by periodic heartbeat writes to the local copy
    * `copyId`. When such a write is acknowledged, the deadline moves to `leaseMs` after the time at which it
-   * was sent.
+   * was sent. The container is frozen while a heartbeat has waited for more than {@linkcode FREEZE_MS}.
    */
   heartbeat?: { copyId: string; leaseMs: number };
 }
@@ -73,6 +79,9 @@ export interface WatchdogOptions {
  * agent, and runs only while there are lease deadlines. The watchdog kills a container's processes in the
  * last second before the deadline, unless the watchdog is starved of CPU. It also kills a VMM whose guest is
  * still flushing its caches.
+ *
+ * Until then, a program that does not sync would confirm writes that a failover discards. So the watchdog also
+ * freezes a container while the mirrors do not answer; see `frozen.ts`.
  */
 export class WatchdogFence implements Fence {
   readonly #options: WatchdogOptions;
@@ -103,7 +112,8 @@ export class WatchdogFence implements Fence {
     try {
       const running = await this.#watchdog();
       if (deadlines.size === 0) {
-        if (running !== undefined) Deno.kill(running.pid, "SIGKILL");
+        // SIGTERM lets the watchdog thaw its containers.
+        if (running !== undefined) signalProcess(running.pid, "SIGTERM");
         for (const path of [this.#path, `${this.#path}.pid`]) if (existsSync(path)) await Deno.remove(path);
         return;
       }
@@ -129,7 +139,7 @@ export class WatchdogFence implements Fence {
     return args.includes(this.#path) ? { pid, isCurrent: args.includes(WATCHDOG) } : undefined;
   }
 
-  /** Starts a new watchdog, and then kills the previous one. */
+  /** Starts a new watchdog, and then kills the previous one. The new one adopts the frozen containers. */
   async #start(formerPid: number | undefined): Promise<void> {
     const { stateDir, containerdNamespace, cgroup } = this.#options;
     const args = [
@@ -137,11 +147,15 @@ export class WatchdogFence implements Fence {
       WATCHDOG,
       "hypercore-fence",
       this.#path,
-      parentCgroup(containerdNamespace),
+      parentCgroup(containerdNamespace, "pids"),
       await Deno.realPath(stateDir),
       heartbeatRecord(),
       MANAGED_DIRECTORY_PREFIX,
       String(WAIT_SECONDS),
+      parentCgroup(containerdNamespace, "freezer"),
+      FROZEN_MARK,
+      DUE_RECORD,
+      String(FREEZE_MS / 10),
     ];
     const env = { PATH: "/usr/bin:/bin" };
     const child = spawn("/bin/sh", args, { detached: true, cwd: "/", env, stdio: "ignore" });
@@ -159,13 +173,7 @@ export class WatchdogFence implements Fence {
  * and is deleted with the task.
  */
 export async function wasFenced(containerdNamespace: string, id: string): Promise<boolean> {
-  return await readIfThere(`${parentCgroup(containerdNamespace)}/${id}/pids.max`) === "0\n";
-}
-
-/** Returns the parent of the containers' cgroups, in the hierarchy that has the controller `pids`. */
-function parentCgroup(containerdNamespace: string): string {
-  const root = existsSync("/sys/fs/cgroup/cgroup.controllers") ? "/sys/fs/cgroup" : "/sys/fs/cgroup/pids";
-  return `${root}/${containerdNamespace}`;
+  return await readIfThere(`${parentCgroup(containerdNamespace, "pids")}/${id}/pids.max`) === "0\n";
 }
 
 /**

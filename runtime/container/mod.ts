@@ -58,11 +58,12 @@ import { Creation } from "./create.ts";
 import { diskUsage, NodeDisks } from "./disk_usage.ts";
 import { wasFenced } from "./fence.ts";
 import { Footprints } from "./footprints.ts";
+import { awaitThaw, isFrozen } from "./frozen.ts";
 import { collectGarbage, Leftovers } from "./garbage.ts";
 import { TaskMetrics } from "./metrics.ts";
 import { inDifferentNetworkNamespaces } from "./network_modes.ts";
 import { PauseCleanupProcesses } from "./pause_cleanup.ts";
-import { pauseTask } from "./pause_task.ts";
+import { pauseTask, resumeTask } from "./pause_task.ts";
 import { processAgeMs } from "../kernel/processes.ts";
 import { type HostResolvers, readHostResolvers } from "../oci/resolv_conf.ts";
 import { renewResolvers } from "./resolver_watch.ts";
@@ -168,6 +169,7 @@ export class ContainerdEngine implements ContainerEngine {
     return this.#change({ verb: "suspend", id, signal: options.signal }, async (signal) => {
       const { vm, status, pid } = await this.get(id);
       if (vm === undefined) return "it is not a virtual machine";
+      await this.#requireThawed("suspend", id, signal);
       if (status !== "running" && status !== "suspended") return "it is not running";
       return await this.#context.vms.suspend(id, { pid, signal });
     });
@@ -206,6 +208,7 @@ export class ContainerdEngine implements ContainerEngine {
 
   pause(id: string, options: { signal?: AbortSignal } = {}): Promise<void> {
     return this.#change({ verb: "pause", id, signal: options.signal }, async (signal) => {
+      await this.#requireThawed("pause", id, signal);
       const { status } = await this.get(id);
       if (status !== "running") {
         throw cannot(`pause container "${id}"`, "precondition", "it is not running");
@@ -229,11 +232,11 @@ export class ContainerdEngine implements ContainerEngine {
       // A container also gets the status `no-task` if its task exists but containerd's shim does not
       // respond. That task may be paused, so try to resume it as if it had the status `paused`.
       const isSilent = status === "no-task" && await findTask(this.#context, id, signal) !== undefined;
-      if (status === "paused" || isSilent) {
-        await this.#context.client.tasks.resume({ containerId: id }, { signal });
-      }
+      const { wasThawed } = status === "paused" || isSilent
+        ? await resumeTask(this.#context.client, id, { signal })
+        : { wasThawed: status === "running" };
       await this.#pauseCleanup.remove(id);
-      return { wasRunning: status === "running" };
+      return { wasRunning: wasThawed };
     });
   }
 
@@ -285,6 +288,16 @@ export class ContainerdEngine implements ContainerEngine {
 
   wasFenced(id: string): Promise<boolean> {
     return wasFenced(this.#context.client.namespace, id);
+  }
+
+  isFrozen(id: string): boolean {
+    return isFrozen({ namespace: this.#context.client.namespace, id });
+  }
+
+  async #requireThawed(verb: string, id: string, signal?: AbortSignal): Promise<void> {
+    if (await awaitThaw({ namespace: this.#context.client.namespace, id }, { signal })) return;
+    const reason = 'it is frozen until the copies of its volume respond; see "hypercore volume list"';
+    throw cannot(`${verb} container "${id}"`, "unavailable", reason);
   }
 
   isListening(container: ContainerInfo, { signal }: { signal: AbortSignal }): Promise<boolean> {
@@ -406,6 +419,7 @@ export class ContainerdEngine implements ContainerEngine {
   }
 
   async exec(id: string, options: ExecOptions): Promise<ProcessSession> {
+    await this.#requireThawed("exec in", id, options.signal);
     const [{ container, record }, task] = await Promise.all([
       this.#find("exec in", id),
       findTask(this.#context, id, options.signal),

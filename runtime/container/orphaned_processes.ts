@@ -6,6 +6,7 @@ import { sleep } from "../lib/async.ts";
 import { signalProcess } from "../lib/command.ts";
 import { directories, exists, isDirectory, removeAll } from "../lib/files.ts";
 import { BACKUP_CGROUP } from "../lib/mounts.ts";
+import { killIfFrozen } from "./frozen.ts";
 
 /** Directory of the shims' sockets in containerd 1.6 to 2.x, independent of its configuration. */
 const SHIM_SOCKET_DIR = "/run/containerd/s";
@@ -54,6 +55,7 @@ export async function killOrphanedProcesses(
   // If none of these paths exist, there is nothing to kill, and the far slower scan of all processes can be
   // skipped. Even a dead shim leaves its socket behind.
   if (!await isAnyThere([shimSocket(owner.client, id), state, ...groups])) return;
+  await killIfFrozen({ namespace, id });
   await cleanUpsDone(owner, id);
   const shims = (await findShims(owner)).filter((shim) => shim.id === id);
   for (const shim of shims) {

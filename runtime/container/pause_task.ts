@@ -2,6 +2,7 @@ import type { ContainerdClient } from "../containerd/client.ts";
 import { sleep } from "../lib/async.ts";
 import { cannot, reasonOf } from "../lib/errors.ts";
 import { retry } from "../lib/retry.ts";
+import { setFreezer } from "./frozen.ts";
 
 /**
  * How long to retry freezing a container, and the delay between attempts, in milliseconds. The time is short,
@@ -28,6 +29,27 @@ export async function pauseTask(
     const reason = "a process in it keeps waiting for a disk; try again when that is less busy";
     throw cannot(`pause container "${id}"`, "unavailable", reason, { cause });
   });
+}
+
+/**
+ * Resumes a paused task. Returns whether its cgroup was thawed already, which a watchdog does if it froze the
+ * container at the same moment as runc.
+ */
+export async function resumeTask(
+  { tasks, namespace }: Pick<ContainerdClient, "tasks" | "namespace">,
+  id: string,
+  { signal }: { signal?: AbortSignal } = {},
+): Promise<{ wasThawed: boolean }> {
+  try {
+    await tasks.resume({ containerId: id }, { signal });
+    return { wasThawed: false };
+  } catch (error) {
+    if (!reasonOf(error).includes("container not paused")) throw error;
+    // containerd lists the task as paused until runc has resumed it.
+    await setFreezer({ namespace, id }, { isOn: true });
+    await tasks.resume({ containerId: id }, { signal });
+    return { wasThawed: true };
+  }
 }
 
 function isBusy(error: unknown): boolean {

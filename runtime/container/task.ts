@@ -12,6 +12,7 @@ import { removeAll } from "../lib/files.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
 import { GUEST_SYNC_MS, type VirtualMachines } from "../vm/mod.ts";
 import { type EngineContext, findTask, isAlive } from "./context.ts";
+import { awaitThaw, killIfFrozen } from "./frozen.ts";
 import { killOrphanedProcesses } from "./orphaned_processes.ts";
 import { isProcessOf } from "../kernel/processes.ts";
 
@@ -235,19 +236,23 @@ async function stopProcess(
       // SIGKILL.
       await tolerate(context.client.tasks.resume({ containerId: id }, { signal }));
     }
+    // A container that the watchdog has frozen gets its stop signal only if it thaws within the grace period.
+    const container = { namespace: context.client.namespace, id };
+    await awaitThaw(container, { timeoutMs: options.killAtMs - performance.now(), signal });
     const graceMs = options.killAtMs - performance.now();
     const canHandle = process.status !== Status.CREATED && !context.vms.isSuspended(id);
     if (graceMs > 0 && canHandle && options.stopSignal !== SIGKILL) {
       await kill(context, id, { number: options.stopSignal, signal });
       if (await endsWithin(graceMs)) return;
     }
+    if (await killIfFrozen(container) && await endsWithin(KILL_TIMEOUT_MS)) return;
     const number = context.vms.prepareKill(id);
     if (number !== SIGKILL) {
       await kill(context, id, { number, signal });
       if (await endsWithin(GUEST_SYNC_MS + KILL_TIMEOUT_MS)) return;
       context.log.warn("a virtual machine does not shut down, killing it; unsynced writes are lost", { id });
     }
-    await kill(context, id, { number: SIGKILL, signal });
+    if (!await killIfFrozen(container)) await kill(context, id, { number: SIGKILL, signal });
     if (await endsWithin(KILL_TIMEOUT_MS)) return;
     context.log.warn("the runtime did not stop a container, killing its process directly", {
       id,

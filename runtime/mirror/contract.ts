@@ -39,12 +39,13 @@ export const SHUTDOWN_FLUSH_MS = 600_000;
  * Interval between the heartbeats of a mounted volume, in milliseconds. A heartbeat is a write to all copies
  * that are replicated synchronously. A separate process sends it, so it continues while the agent is down.
  */
-export const HEARTBEAT_MS = 2_000;
+export const HEARTBEAT_MS = 1_000;
 /**
  * The longest time that a mirror goes without a write ({@linkcode Mirror.idleMs}) while the primary is
  * healthy, in milliseconds. The primary's heartbeat writes ensure this even if its agent is not running.
+ * It allows for the two seconds between the heartbeats of a primary that runs 0.6.0.
  */
-export const MAX_HEARTBEAT_GAP_MS = HEARTBEAT_MS + 1_500;
+export const MAX_HEARTBEAT_GAP_MS = 3_500;
 /** Message for the operator about a volume whose mount was aborted. */
 export const FORCED_UNMOUNT = "is unmounted by force, and loses the writes that were not synced";
 /** Number of snapshots that a volume can have at a time. */

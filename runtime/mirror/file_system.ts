@@ -135,7 +135,7 @@ export class FileSystem {
   }
 
   get isMounted(): boolean {
-    return this.#loopName() !== undefined;
+    return this.loopName() !== undefined;
   }
 
   /**
@@ -259,7 +259,7 @@ export class FileSystem {
    * even root can use the reserved space.
    */
   async limit(limitBytes: number): Promise<void> {
-    const setting = `/sys/fs/ext4/${this.#loopName()}/reserved_clusters`;
+    const setting = `/sys/fs/ext4/${this.loopName()}/reserved_clusters`;
     const { total } = await diskLevelOf(this.#root);
     const reserved = Number(await Deno.readTextFile(setting));
     const wanted = Math.max(
@@ -301,7 +301,7 @@ export class FileSystem {
    * the mount flags do not show this on all kernels.
    */
   async hasFailed(): Promise<boolean> {
-    const errors = Number(readCounters(`/sys/fs/ext4/${this.#loopName()}/errors_count`));
+    const errors = Number(readCounters(`/sys/fs/ext4/${this.loopName()}/errors_count`));
     const hasFailed = errors > 0 && !await this.#isDamaged();
     this.#needsCheck ||= hasFailed;
     return hasFailed;
@@ -309,12 +309,12 @@ export class FileSystem {
 
   /** Returns whether the volume's loop device has requests in flight. */
   isBusy(): boolean {
-    return /[1-9]/.test(readCounters(`/sys/block/${this.#loopName()}/inflight`));
+    return /[1-9]/.test(readCounters(`/sys/block/${this.loopName()}/inflight`));
   }
 
   /** Returns the counters of the loop device, as a string that changes with each request. */
   counters(): string {
-    return readCounters(`/sys/block/${this.#loopName()}/stat`);
+    return readCounters(`/sys/block/${this.loopName()}/stat`);
   }
 
   /** Returns whether the loop device has had no request since the previous call, and has none in flight. */
@@ -326,7 +326,7 @@ export class FileSystem {
 
   /** Returns the number of reads and writes that the loop device has completed; see the kernel's Documentation/block/stat.rst. */
   async completedRequests(): Promise<number> {
-    const stat = await readIfThere(`/sys/block/${this.#loopName()}/stat`);
+    const stat = await readIfThere(`/sys/block/${this.loopName()}/stat`);
     const [reads, , , , writes = 0] = stat.trim().split(/\s+/).map(Number);
     return reads + writes;
   }
@@ -338,7 +338,7 @@ export class FileSystem {
 
   /** Returns whether the loop device bypasses the page cache of its backing file. */
   hasDirectIo(): boolean {
-    return Number(readCounters(`/sys/block/${this.#loopName()}/loop/dio`)) === 1;
+    return Number(readCounters(`/sys/block/${this.loopName()}/loop/dio`)) === 1;
   }
 
   /** Discards the free extents of at least `minBytes` between two offsets. Does nothing if the file system is damaged. */
@@ -356,7 +356,7 @@ export class FileSystem {
    * latency. Only for mounts whose commits take a single network round trip.
    */
   async resizeQueue(isLong: boolean, signal: AbortSignal): Promise<void> {
-    if (this.isMounted) await resizeQueue(this.#loopName()!, isLong, signal);
+    if (this.isMounted) await resizeQueue(this.loopName()!, isLong, signal);
   }
 
   /** Flushes the file system's dirty pages. */
@@ -378,7 +378,7 @@ export class FileSystem {
    * such a shutdown.
    */
   async unmount(signal: AbortSignal): Promise<void> {
-    const loop = this.#loopName()!;
+    const loop = this.loopName()!;
     const device = (await readIfThere(`/sys/block/${loop}/dev`)).trim();
     await this.#uncover(signal);
     await this.sync(signal);
@@ -416,7 +416,7 @@ export class FileSystem {
   }
 
   get #loopDevice(): string {
-    return `/dev/${this.#loopName()}`;
+    return `/dev/${this.loopName()}`;
   }
 
   /**
@@ -424,7 +424,7 @@ export class FileSystem {
    * bind-mounted yet. Throws if a new mount namespace still holds it.
    */
   async #unmountUnused(signal: AbortSignal): Promise<void> {
-    const loop = this.#loopName()!;
+    const loop = this.loopName()!;
     await this.#detach(signal);
     if (!await this.#isReleased(loop, { waitMs: RELEASE_MS, signal })) {
       throw new Error("the file system is still in use");
@@ -476,7 +476,7 @@ export class FileSystem {
   }
 
   #shortenQueue(mode: LoopMode): Promise<void> {
-    return shortenQueue(this.#loopName()!, mode).catch((error) =>
+    return shortenQueue(this.loopName()!, mode).catch((error) =>
       this.#log.warn("cannot shorten the I/O queue of a volume, so bulk writes can delay its commits", {
         device: this.#device,
         reason: reasonOf(error),
@@ -489,7 +489,7 @@ export class FileSystem {
    * freed blocks, so the sparse disk images would fill up with the data of deleted files.
    */
   async #reuseFreedBlocks(): Promise<void> {
-    const setting = `/sys/fs/ext4/${this.#loopName()}/mb_stream_req`;
+    const setting = `/sys/fs/ext4/${this.loopName()}/mb_stream_req`;
     await Deno.writeTextFile(setting, String(2 ** 31 - 1)).catch((error) =>
       this.#log.warn("cannot make a volume reuse the space of deleted files first", {
         device: this.#device,
@@ -504,7 +504,7 @@ export class FileSystem {
 
   /** Returns all mount options that are in effect, including the defaults. */
   async #options(): Promise<string[]> {
-    return (await readIfThere(`/proc/fs/ext4/${this.#loopName()}/options`)).split("\n");
+    return (await readIfThere(`/proc/fs/ext4/${this.loopName()}/options`)).split("\n");
   }
 
   /**
@@ -555,7 +555,7 @@ export class FileSystem {
     );
   }
 
-  #loopName(): string | undefined {
+  loopName(): string | undefined {
     if (this.#loop !== undefined || !existsSync(this.#root)) return this.#loop;
     const own = readMounts().find(({ path }) => path === this.#root);
     return this.#loop = own && basename(Deno.readLinkSync(`/sys/dev/block/${own.device}`));

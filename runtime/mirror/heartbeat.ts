@@ -1,12 +1,13 @@
 import { readIfThere } from "../kernel/kernel_files.ts";
+import { removeAll } from "../lib/files.ts";
 import type { CopyContext } from "./context.ts";
 import { HEARTBEAT_MS } from "./contract.ts";
 import { bootId, Daemon } from "./daemon.ts";
 
 /**
  * Bash script that sends a volume's heartbeats. The arguments are a FUSE file with the volume's blocks, the
- * path of the file that records the latest answered heartbeat, and the interval in seconds. The script uses
- * only builtins, so it starts no process.
+ * path of the file that records the latest answered heartbeat, the interval in seconds and in hundredths, and
+ * the name of the loop device. The script uses only builtins, so it starts no process.
  *
  * - Each heartbeat writes a zero to the first byte, which ext4 leaves empty for a boot loader. The write
  *   returns when all in-sync copies have answered, and is durable once the file is closed.
@@ -14,17 +15,31 @@ import { bootId, Daemon } from "./daemon.ts";
  *   could be holding.
  * - Descriptor 3 keeps the FUSE file open, which ties the script to this mount. After an unmount the path is
  *   an empty file, which would accept any write.
- * - The record is overwritten in place, which needs no free space.
+ * - The records are overwritten in place, which needs no free space. {@linkcode DUE_RECORD} is written before
+ *   the pause, so that it also becomes overdue if the node's own disk hangs.
  * - Nothing writes to the pipe `errors`, so reading it with a timeout is a sleep.
  */
 const SCRIPT = /* bash */ `
 echo $$ >ready
 exec 2>/dev/null 3<"$1" 4<>errors
 [ -s /proc/self/fd/3 ] || exit
+loop=$5
+announce() {
+  read -r now _ </proc/uptime && echo "$((10#\${now/./} + $1)) $loop" 1<>due
+}
+announce 0
 while read -r now _ </proc/uptime && printf '\\0' 1<>/proc/self/fd/3; do
   echo "\${now%.*}" 1<>"$2"
+  announce "$4"
   read -r -t "$3" -u 4
 done`;
+const DIRECTORY = "front/heartbeat";
+
+/**
+ * Path of the record `TIME LOOP_DEVICE`, relative to a volume copy's directory. The time is when the next
+ * unanswered heartbeat is or was due, as {@linkcode uptimeMs} in hundredths of a second.
+ */
+export const DUE_RECORD = `${DIRECTORY}/due`;
 
 /**
  * A process that periodically writes to all in-sync copies of a mounted volume, and records when it sent the
@@ -37,19 +52,23 @@ export class Heartbeat {
 
   constructor(context: CopyContext) {
     this.#context = context;
-    this.#daemon = new Daemon(context, "front/heartbeat");
+    this.#daemon = new Daemon(context, DIRECTORY);
   }
 
   /**
    * Starts the heartbeat process, which periodically writes to the volume's FUSE file `file` to detect
-   * stalls. Does nothing if the process is already running. Does not wait for the first write. Throws
-   * `failed`.
+   * stalls. `loop` names the volume's loop device. Does nothing if the process is already running with this
+   * build's script. Does not wait for the first write. Throws `failed`.
    */
-  async start(file: string): Promise<void> {
-    if (await this.#daemon.process() !== undefined) return;
+  async start({ file, loop }: { file: string; loop: string }): Promise<void> {
+    const running = await this.#daemon.process();
+    if (running !== undefined && (await readIfThere(`/proc/${running.pid}/cmdline`)).includes(SCRIPT)) return;
     const { dir, heartbeatMs = HEARTBEAT_MS } = this.#context;
-    const args = [file, `${dir}/${heartbeatRecord()}`, String(heartbeatMs / 1_000)];
-    await this.#daemon.remove();
+    const interval = [heartbeatMs / 1_000, Math.ceil(heartbeatMs / 10)].map(String);
+    const args = [file, `${dir}/${heartbeatRecord()}`, ...interval, loop];
+    // Do not wait for the exit of another build's process, which may be blocked in a write.
+    await this.#daemon.signal("SIGKILL");
+    await removeAll(this.#daemon.dir);
     await this.#daemon.startProgram(["bash", "-c", SCRIPT, "hypercore-heartbeat", ...args]);
   }
 

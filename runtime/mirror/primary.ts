@@ -567,7 +567,7 @@ export class PrimaryStack implements Primary, Disposable {
    */
   async #startHelpers(): Promise<void> {
     await allDone([
-      this.#heartbeat.start(this.#front.side),
+      this.#heartbeat.start({ file: this.#front.side, loop: this.#fileSystem.loopName() ?? "" }),
       this.#flusher.start(this.#fileSystem.paths),
     ]);
   }

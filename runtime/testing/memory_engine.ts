@@ -331,6 +331,10 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     return Promise.resolve(false);
   }
 
+  isFrozen(id: string): boolean {
+    return this.frozen.has(id);
+  }
+
   wasFenced(id: string): Promise<boolean> {
     const entry = this.#entries.get(id);
     return Promise.resolve(entry !== undefined && entry.fencedPid === entry.info.pid);

@@ -54,6 +54,8 @@ export abstract class MemoryMeasures {
 
   /** Ids of paused containers. */
   readonly paused = new Set<string>();
+  /** Ids of the containers that the watchdog has frozen. */
+  readonly frozen = new Set<string>();
 
   pause(id: string): Promise<void> {
     this.paused.add(id);

@@ -24,7 +24,7 @@ import { openProbe, type Probe } from "./probes.ts";
 export const SHELL_TURN_MS = 1_000;
 
 export interface HealthChecksOptions {
-  engine: Pick<ContainerEngine, "exec">;
+  engine: Pick<ContainerEngine, "exec" | "isFrozen">;
   /** Returns the current time, in milliseconds since the epoch. */
   nowMs: () => number;
   /** Returns the time of a monotonic clock, in milliseconds. */
@@ -98,6 +98,7 @@ export class HealthChecks implements AsyncDisposable {
       setTimer,
       onResult,
       hasRuntimeFailed,
+      isFrozen: () => engine.isFrozen(id),
     };
     this.#watches.set(id, new HealthWatch(workload, container, options));
   }
@@ -154,6 +155,8 @@ interface HealthWatchOptions
   probe: Probe;
   places: Semaphore;
   shellStarts: Semaphore;
+  /** Reports whether the watchdog has frozen the container. Its health then stays as it is. */
+  isFrozen: () => boolean;
 }
 
 /** Runs the health checks of a container until disposal. A {@linkcode HealthSchedule} determines when they run. */
@@ -218,7 +221,11 @@ class HealthWatch implements AsyncDisposable {
   #act(): void {
     if (this.#schedule.isChecking) {
       return this.#update((nowMs) => {
-        const action = this.#schedule.poll(nowMs, { hasRuntimeFailed: this.#options.hasRuntimeFailed() });
+        const { hasRuntimeFailed, isFrozen } = this.#options;
+        const action = this.#schedule.poll(nowMs, {
+          hasRuntimeFailed: hasRuntimeFailed(),
+          isFrozen: isFrozen(),
+        });
         if (action?.kind === "cancel") this.#check?.abort(new Error("timed out"));
       });
     }
@@ -258,6 +265,11 @@ class HealthWatch implements AsyncDisposable {
     const action = this.#schedule.poll(this.#options.steadyMs());
     this.#plan();
     if (action === undefined) return;
+    if (this.#options.isFrozen()) {
+      return this.#update((nowMs) =>
+        this.#schedule.finish(action.check, { outcome: "unknown", reason: "" }, nowMs)
+      );
+    }
     this.#check = new AbortController();
     using scope = new AbortScope([this.#check.signal, closing]);
     const result = await this.#probe.run(scope.signal, () => {

@@ -93,10 +93,10 @@ export class HealthSchedule {
   }
 
   /**
-   * Returns the action that is due, if any. A check that timed out counts as failed, unless it never launched
-   * because the container runtime has failed.
+   * Returns the action that is due, if any. A check that timed out counts as failed, unless the container is
+   * frozen, or the check never launched because the container runtime has failed.
    */
-  poll(nowMs: number, { hasRuntimeFailed = false } = {}): CheckAction | undefined {
+  poll(nowMs: number, { hasRuntimeFailed = false, isFrozen = false } = {}): CheckAction | undefined {
     if (nowMs < this.nextMs) return undefined;
     if (this.#checkingMs === undefined) {
       this.#checkingMs = nowMs;
@@ -105,7 +105,7 @@ export class HealthSchedule {
     }
     const check = this.#checks;
     const reason = `no result within ${this.#timeoutMs / 1000} s`;
-    const outcome = hasRuntimeFailed && this.#launchedMs === undefined ? "unknown" : "failed";
+    const outcome = isFrozen || (hasRuntimeFailed && this.#launchedMs === undefined) ? "unknown" : "failed";
     this.finish(check, { outcome, reason }, nowMs);
     return { kind: "cancel", check };
   }
