@@ -2032,7 +2032,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.Volume.data_path": "How writes reach the copies, and why: \"one-trip\" (the fastest, one network round trip per write),\n\"two-trip\" (slower) or \"buffered\". Empty if the volume is not mounted.",
   "hypercore.v1.Volume.folder": "Path of the managed directory whose files the volume holds; empty for other volumes.",
   "hypercore.v1.VolumeCopy.node": "Name of the node that stores this copy.",
-  "hypercore.v1.VolumeCopy.state": "State of this copy of the volume: \"in sync\", \"catching up\" (being resynced), \"missing\" or \"unconfirmed\".",
+  "hypercore.v1.VolumeCopy.state": "State of this copy of the volume: \"in sync\", \"catching up\" (being resynced), \"too slow\" (dropped,\nand waiting for its next resync), \"missing\" or \"unconfirmed\".",
   "hypercore.v1.VolumeCopy.progress": "Progress of a resync, from 0 to 1.",
   "hypercore.v1.VolumeBackup.at_ms": "Point in time that the backup captures, in milliseconds since the epoch.",
   "hypercore.v1.VolumeBackup.nodes": "Names of the nodes that store the backup.",

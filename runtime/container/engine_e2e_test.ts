@@ -2,7 +2,9 @@ import assert from "node:assert/strict";
 import { afterPause } from "../io/after_pause.ts";
 import type { ContainerEvent } from "../engine.ts";
 import { TRIAL_ID } from "../network/contract.ts";
+import { FakeHeartbeat } from "../../tests/support/fake_heartbeat.ts";
 import { WatchdogFence } from "./fence.ts";
+import { setFreezer } from "./frozen.ts";
 import { assertClean, EngineBench } from "./testing.ts";
 import { sharedBench } from "../../tests/support/shared_bench.ts";
 import { until as untilTrue } from "../../tests/support/until.ts";
@@ -84,10 +86,13 @@ Deno.test("a container is created, listed, restarted and removed without leftove
   end.abort();
   assert.equal((await engine.get(id)).status, "stopped");
   const again = await engine.restart(id, { labels: { b: "2" } });
-  assert.deepEqual([again.status, again.address, again.labels], ["running", info.address, {
-    a: "1",
-    b: "2",
-  }]);
+  assert.deepEqual(
+    [again.status, again.address, again.labels],
+    ["running", info.address, {
+      a: "1",
+      b: "2",
+    }],
+  );
   await engine.remove(id);
   assert.deepEqual(await engine.list(), []);
   await engine.remove(id);
@@ -113,6 +118,39 @@ Deno.test("the watchdog's kill is known until the container restarts", async () 
   Deno.kill(pid, "SIGKILL");
   await untilStopped();
   assert.equal(await engine.wasFenced(id), false);
+});
+
+Deno.test("a frozen container is paused only after its thaw, and is stopped without running again", async () => {
+  const bench = await sharedBench();
+  const { engine, containerd: { scratch, namespace } } = bench;
+  const id = bench.id();
+  await using stack = new AsyncDisposableStack();
+  await engine.create(bench.spec(id));
+  stack.defer(() => engine.remove(id));
+  const fence = new WatchdogFence({ stateDir: scratch, containerdNamespace: namespace });
+  stack.defer(() => fence.set(new Map()));
+  const heartbeat = new FakeHeartbeat(scratch, id);
+  const freeze = async () => {
+    await heartbeat.hang();
+    await untilTrue("it is frozen", () => engine.isFrozen(id));
+  };
+  await fence.set(new Map([[id, [heartbeat.deadline]]]));
+  await freeze();
+  const paused = engine.pause(id);
+  await heartbeat.answer();
+  await paused;
+  assert.deepEqual(await engine.resume(id), { wasRunning: false });
+
+  // As if the watchdog and runc had frozen it at the same moment.
+  await engine.pause(id);
+  await setFreezer({ namespace, id }, { isOn: false });
+  assert.deepEqual(await engine.resume(id), { wasRunning: true });
+  assert.equal((await engine.get(id)).status, "running");
+
+  await freeze();
+  await assert.rejects(engine.pause(id), /it is frozen until the copies of its volume respond/);
+  await engine.end(id, { graceMs: 200 });
+  assert.deepEqual([(await engine.get(id)).status, engine.isFrozen(id)], ["no-task", false]);
 });
 
 Deno.test("an exit without containerd is reported once containerd is back", async () => {

@@ -7,7 +7,7 @@ import { cannot, isDiskFull, reasonOf } from "../lib/errors.ts";
 import { overwriteFile, writeAtomically } from "../lib/files.ts";
 import { DUE_RECORD, heartbeatRecord, heartbeatSentMs, uptimeMs } from "../mirror/heartbeat.ts";
 import { MANAGED_DIRECTORY_PREFIX } from "../managed_directories/store.ts";
-import { FROZEN_MARK, parentCgroup } from "./frozen.ts";
+import { markOf, parentCgroup, VOLUME_WATCHDOG } from "./frozen.ts";
 import watchdog from "./watchdog.sh" with { type: "text" };
 
 /**
@@ -70,6 +70,8 @@ export interface Fence {
 export interface WatchdogOptions {
   stateDir: string;
   containerdNamespace: string;
+  /** Name of the deadline file, which tells a node's watchdogs apart. By default, that of the volumes' leases. */
+  name?: string;
   /** Top-level cgroup for the watchdog process. By default, the watchdog stays in the agent's cgroup. */
   cgroup?: string;
 }
@@ -89,7 +91,7 @@ export class WatchdogFence implements Fence {
 
   constructor(options: WatchdogOptions) {
     this.#options = options;
-    this.#path = `${options.stateDir}/fence`;
+    this.#path = `${options.stateDir}/${options.name ?? VOLUME_WATCHDOG}`;
   }
 
   nowMs(): number {
@@ -141,7 +143,7 @@ export class WatchdogFence implements Fence {
 
   /** Starts a new watchdog, and then kills the previous one. The new one adopts the frozen containers. */
   async #start(formerPid: number | undefined): Promise<void> {
-    const { stateDir, containerdNamespace, cgroup } = this.#options;
+    const { stateDir, containerdNamespace, cgroup, name = VOLUME_WATCHDOG } = this.#options;
     const args = [
       "-c",
       WATCHDOG,
@@ -153,7 +155,7 @@ export class WatchdogFence implements Fence {
       MANAGED_DIRECTORY_PREFIX,
       String(WAIT_SECONDS),
       parentCgroup(containerdNamespace, "freezer"),
-      FROZEN_MARK,
+      markOf(name),
       DUE_RECORD,
       String(FREEZE_MS / 10),
     ];

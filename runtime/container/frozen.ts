@@ -16,8 +16,8 @@ import { sleep } from "../lib/async.ts";
 import { signalProcess } from "../lib/command.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
 
-/** Name of the child cgroup that marks a frozen container. */
-export const FROZEN_MARK = "hypercore-frozen";
+/** Name of the watchdog that enforces the leases of volumes, the only one that freezes containers. */
+export const VOLUME_WATCHDOG = "fence";
 /** How long an operation waits for a thaw, in milliseconds. That is enough to drop a dead mirror. */
 const THAW_WAIT_MS = 5_000;
 const POLL_MS = 100;
@@ -34,7 +34,12 @@ export function parentCgroup(namespace: string, controller: "pids" | "freezer"):
 }
 
 export function isFrozen({ namespace, id }: ContainerName): boolean {
-  return existsSync(`${parentCgroup(namespace, "freezer")}/${id}/${FROZEN_MARK}`);
+  return existsSync(`${parentCgroup(namespace, "freezer")}/${id}/${markOf(VOLUME_WATCHDOG)}`);
+}
+
+/** Returns the name of the child cgroup with which a watchdog marks the containers that it has frozen. */
+export function markOf(watchdog: string): string {
+  return `frozen-by-${watchdog}`;
 }
 
 /** Waits for a limited time until a container is not frozen. Returns false if it still is. */

@@ -3,7 +3,7 @@ import { AbortScope, Cached, sleep, untilAborted } from "../lib/async.ts";
 import { cannot, reasonOf, type RuntimeError } from "../lib/errors.ts";
 import { directories, readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
 import type { CopyContext } from "./context.ts";
-import { PeerError, type PrimaryState } from "./contract.ts";
+import { type Lag, PeerError, type PrimaryState } from "./contract.ts";
 import { Daemon, faultReason } from "./daemon.ts";
 import type { Image } from "./image.ts";
 import { LOCAL_SERVER, type NbdClient, NbdPool } from "./nbd.ts";
@@ -37,6 +37,8 @@ const WATCH_MS = 500;
  * see {@linkcode CopyContext.hangMs}.
  */
 export const HANG_MS = 20_000;
+/** A mirror lags if its probe takes at least `LAG_MS` milliseconds, and `LAG_FACTOR` times as long as the fastest one. */
+const [LAG_MS, LAG_FACTOR] = [1_000, 4];
 
 /**
  * The stored description of a back end, the QEMU daemon that writes a volume's data to all copies. Contains
@@ -167,7 +169,8 @@ export class BackEnds {
     const isRunning = async () => (await pool.daemon.process())?.isStopped === false;
     if (await isRunning()) {
       using link = new SaturationWatch(this.#context, { addresses, probeMs: options.stallMs });
-      const found = await this.#stalled(pool, peers, options);
+      const delaysMs = new Map<string, number>();
+      const found = await this.#stalled(pool, peers, { ...options, delaysMs });
       const late = found === "unknown" ? peers : found;
       const stalled = late.length > 0 && await link.isSaturated() ? [] : late;
       const waitedMs = performance.now() - (this.#probes.get(`${name}/disk`)?.sinceMs ?? Infinity);
@@ -177,7 +180,13 @@ export class BackEnds {
       // resync, when QEMU answers no probes while it waits for pending requests.
       const isGuess = stalled.length > 1 && (found === "unknown" || await this.#mayHaveBranch());
       const guess = isGuess && { isGuess };
-      if (stalled.length === 0 || await isRunning()) return { kind: "serving", peers, stalled, ...guess };
+      const lags = lagsOf(delaysMs, {
+        silent: found === "unknown" ? [] : found,
+        isSaturated: stalled.length === 0,
+      });
+      if (stalled.length === 0 || await isRunning()) {
+        return { kind: "serving", peers, stalled, ...guess, ...lags.length > 0 && { lags } };
+      }
     }
     const fault = await this.#fault(back);
     if (fault === undefined) return { kind: "no-back-end", peers };
@@ -279,12 +288,13 @@ export class BackEnds {
 
   /**
    * Returns the mirrors that do not answer a probe that is sent over the same connections as the volume's
-   * writes. Returns "unknown" if all mirrors answer, but a write is still blocked by one of them.
+   * writes. Returns "unknown" if all mirrors answer, but a write is still blocked by one of them. Notes in
+   * `delaysMs` how long each mirror took to answer.
    */
   async #stalled(
     pool: NbdPool,
     peers: string[],
-    { stallMs, isBusy }: ProbeOptions,
+    { stallMs, isBusy, delaysMs }: ProbeOptions & { delaysMs?: Map<string, number> },
   ): Promise<string[] | "unknown"> {
     using scope = new AbortScope([], { timeoutMs: stallMs, ignoresStalls: true });
     const answers = (node: string, probe: () => Promise<void>) => {
@@ -307,10 +317,15 @@ export class BackEnds {
       await client.probeRead();
       if (isBusy) await client.flush();
     };
+    const beganMs = performance.now();
     const [writesLocally, writesToAll, ...answered] = await Promise.all([
       !isBusy || answers("disk", () => this.#image.probe()),
       !isBusy || answers("all", () => pool.use("all", (client) => client.probeWrite())),
-      ...peers.map((_, index) => answers(peerNode(index), () => pool.use(peerNode(index), probePeer))),
+      ...peers.map(async (id, index) => {
+        const hasAnswered = await answers(peerNode(index), () => pool.use(peerNode(index), probePeer));
+        if (hasAnswered) delaysMs?.set(id, performance.now() - beganMs);
+        return hasAnswered;
+      }),
     ]);
     // While the local disk hangs, report no mirror as stalled. Dropping a mirror would not unblock the
     // writes, and a dropped mirror could no longer take over from this node.
@@ -356,6 +371,19 @@ export class BackEnds {
       if (name.startsWith(PREFIX) && name !== except) await new Daemon(this.#context, name).remove();
     }
   }
+}
+
+/** `delaysMs` has the mirrors that have answered a probe, and `silent` those that have not in time. */
+function lagsOf(
+  delaysMs: ReadonlyMap<string, number>,
+  { silent, isSaturated }: { silent: readonly string[]; isSaturated: boolean },
+): Lag[] {
+  const limitMs = Math.max(LAG_MS, LAG_FACTOR * Math.min(...delaysMs.values()));
+  const late = [...delaysMs.keys()].filter((id) => delaysMs.get(id)! >= limitMs);
+  return Array.from(new Set([...silent, ...late]), (id) => ({
+    id,
+    isSaturated: isSaturated && silent.includes(id),
+  }));
 }
 
 function peerNode(index: number): string {

@@ -413,9 +413,9 @@ export type PrimaryState =
    * The volume is mounted, and replicated to the mirrors in `peers`. Writes are blocked if `stalled` lists
    * any mirror. A mirror is stalled if it is dead or cut off, or if its disk is full, failing or hanging.
    * `isGuess` means that perhaps only one of the listed mirrors is at fault. The next call of `serve` then
-   * fails with an error that names it.
+   * fails with an error that names it. `lags` lists the mirrors that delay the writes.
    */
-  | { kind: "serving"; peers: string[]; stalled: string[]; isGuess?: true }
+  | { kind: "serving"; peers: string[]; stalled: string[]; isGuess?: true; lags?: Lag[] }
   /** An operation is in progress that mounts or unmounts the volume, or changes its set of mirrors. */
   | { kind: "changing" }
   /**
@@ -444,6 +444,13 @@ export type PrimaryState =
    * counts as an unclean unmount.
    */
   | { kind: "broken" };
+
+/** A mirror that has answered a probe much later than the other mirrors, or not in time. */
+export interface Lag {
+  id: string;
+  /** Whether the probe has timed out behind data that the mirror was receiving. */
+  isSaturated: boolean;
+}
 
 /** Rate limit, progress and cancellation of a resync or comparison. */
 export interface PassOptions {

@@ -1,10 +1,15 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
+import { loopDevices } from "../../tests/support/disk.ts";
 import { DEADLINE_MS, until } from "../../tests/support/until.ts";
 import { WatchdogFence } from "../container/fence.ts";
 import { removeCgroup } from "../kernel/cgroups.ts";
+import { silentLog } from "../lib/log.ts";
 import { run } from "./context.ts";
 import { MAX_HEARTBEAT_GAP_MS, MIN_COPY_BYTES } from "./contract.ts";
+import { Daemon } from "./daemon.ts";
+import { DUE_RECORD } from "./heartbeat.ts";
+import { SystemCalls } from "./system_calls.ts";
 import { copyNodes } from "./testing/qemu_nodes.ts";
 import { FULL_SPEED } from "./testing/store_node.ts";
 
@@ -81,14 +86,37 @@ Deno.test("without an agent, a mirrored workload runs until a mirror closes its 
     await nextHeartbeat();
   });
 
+  await step("the next agent replaces the heartbeat of another build", async () => {
+    const dir = `${a.site.dir}/mirrors/${a.id}`;
+    const former = new Daemon({
+      dir,
+      calls: new SystemCalls(),
+      inNetwork: (create) => create(),
+      log: silentLog,
+    }, "front/heartbeat");
+    await former.remove();
+    await former.startProgram(["sh", "-c", "echo $$ >ready; exec sleep 120"]);
+    const { pid } = (await former.process())!;
+    a.restartAgent({ checkpointMs: Infinity });
+    await a.copy.primary.check(DEADLINE_MS);
+    await nextHeartbeat();
+    await until("the former one has ended", () => !existsSync(`/proc/${pid}`));
+    const [, loop] = (await Deno.readTextFile(`${dir}/${DUE_RECORD}`)).split(/\s/);
+    assert.deepEqual([loop], loopDevices(a.site.dir));
+  });
+
   await step("a workload outlives its deadline only if all its volumes are renewed", async () => {
     const [kept, ...ended] = [await start("kept"), await start("plain"), await start("unmounted")];
     const own = renewed(a.id, DEADLINE_MS);
     await fence.set(
-      new Map([["kept", [own]], ["plain", [own, { atMs: 0 }]], ["unmounted", [
-        renewed("other", DEADLINE_MS),
-        own,
-      ]]]),
+      new Map([
+        ["kept", [own]],
+        ["plain", [own, { atMs: 0 }]],
+        ["unmounted", [
+          renewed("other", DEADLINE_MS),
+          own,
+        ]],
+      ]),
     );
     for (const { status } of ended) assert.equal((await status).signal, "SIGKILL");
     kept.kill("SIGTERM");

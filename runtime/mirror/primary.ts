@@ -518,6 +518,8 @@ export class PrimaryStack implements Primary, Disposable {
     if (performance.now() >= this.#reviveAtMs) void this.#reviveHelpers();
     const isResyncing = this.#resyncs.isActive;
     const state = await this.#backs.check(back, { stallMs, isBusy });
+    // A resync delays the probes of the mirrors that are in sync.
+    if (state.kind === "serving" && (isResyncing || this.#resyncs.isActive)) delete state.lags;
     const isHealthy = state.kind === "serving" && state.stalled.length === 0;
     const isDue = performance.now() - this.#checkpointAtMs > (this.#context.checkpointMs ?? CHECKPOINT_MS);
     if (isHealthy && await this.#fileSystem.hasFailed()) return { kind: "read-only" };
@@ -535,7 +537,7 @@ export class PrimaryStack implements Primary, Disposable {
     // The writes hang while a resync is running, so the mirror that is being resynced may be the cause.
     // Cancel the resync instead of reporting an in-sync mirror as stalled.
     if (!isOnlySlow) await this.#resyncs.fail("the writes of the volume have stalled");
-    return { kind: "serving", peers: state.peers, stalled: [] };
+    return { kind: "serving", peers: state.peers, stalled: [], ...state.lags && { lags: state.lags } };
   }
 
   /**

@@ -13,7 +13,7 @@ import { type MirrorContext, refusal } from "./context.ts";
 import { Conversions } from "./conversions.ts";
 import { hasRepeatedError, isDisputed } from "./core/disputes.ts";
 import { isNearlyFull } from "./core/growth.ts";
-import { amend, isPrimary, raiseDefaultMinimum } from "./core/steps.ts";
+import { amend, isPrimary, markSlow, raiseDefaultMinimum } from "./core/steps.ts";
 import { NoSpaceError } from "./fetch.ts";
 import { Repairs } from "./repairs.ts";
 import { Sizing } from "./sizing.ts";
@@ -105,9 +105,13 @@ export class HeldVolume {
   defersMirrorsUntil: AbortSignal | undefined;
   readonly #context: MirrorContext;
   readonly #stalls: StallWatch;
-  readonly #tasks: Record<"stalls" | "watch" | "repair" | "track" | "upkeep" | "spare" | "compare", Task> = {
+  readonly #tasks: Record<
+    "stalls" | "watch" | "slow" | "repair" | "track" | "upkeep" | "spare" | "compare",
+    Task
+  > = {
     stalls: { everyMs: TICK_MS, work: () => this.#stalls.look(this.#tasks.watch.error) },
     watch: { everyMs: TICK_MS, work: () => this.#watch() },
+    slow: { everyMs: TICK_MS, retryMs: MAINTENANCE_MS, work: () => this.#reportSlowCopies() },
     repair: { everyMs: TICK_MS, work: () => this.#mayRepair ? this.repairs.run() : undefined },
     track: { everyMs: TRACK_MS, work: () => this.mount.trackWrites() },
     upkeep: { everyMs: MAINTENANCE_MS, retryMs: RETRY_MS, work: () => this.#keepUp() },
@@ -150,7 +154,11 @@ export class HeldVolume {
 
   constructor(context: MirrorContext, value: Register) {
     this.#context = context;
-    this.mount = new VolumeMount(context, { value, replace: (ids) => this.repairs.replace(ids) });
+    this.mount = new VolumeMount(context, {
+      value,
+      replace: (ids) => this.repairs.replace(ids),
+      movePeer: () => this.repairs.movePeerId,
+    });
     this.repairs = new Repairs(context, this.mount);
     this.#stalls = new StallWatch(context, this.mount);
     this.sizing = new Sizing(context, this);
@@ -317,6 +325,8 @@ export class HeldVolume {
       await conversions.convertIfDue().catch(() => {});
     }
     if (!hasImage(mount.value)) return problem(conversions.problem ?? "it is not converted yet");
+    const slow = copiesOf(mount.value).find(({ isSlow, isInSync }) => isSlow && !isInSync);
+    if (slow !== undefined) return problem(`${slow.nodeName} is too slow for its writes`);
     try {
       await repairs.complete({ signal });
       if (awaitsMinimum) await mount.change(raiseDefaultMinimum(mount.primary));
@@ -410,6 +420,14 @@ export class HeldVolume {
       }
       throw blocked;
     }
+  }
+
+  /** Keeps the marks of slow copies in the volume's register current, so that every node can report them. */
+  async #reportSlowCopies(): Promise<void> {
+    const { mount } = this;
+    const isSlow = (copy: MirrorCopy) => mount.slowMirrors.isSlow(copy, performance.now());
+    if (copiesOf(mount.value).every((copy) => isSlow(copy) === Boolean(copy.isSlow))) return;
+    await mount.change(markSlow(mount.primary, copiesOf(mount.value).filter(isSlow).map(({ id }) => id)));
   }
 
   async #reopen(): Promise<void> {

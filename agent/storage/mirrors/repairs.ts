@@ -142,6 +142,13 @@ export class Repairs {
     return Array.from(this.#failures.values(), ({ reason }) => reason).join("; ") || undefined;
   }
 
+  /** The id of the node to which or from which the volume is being moved, if any. */
+  get movePeerId(): string | undefined {
+    return performance.now() < (this.#movePeer?.untilMs ?? 0)
+      ? this.#movePeer!.nodeId
+      : this.#otherNodeOfMove();
+  }
+
   /**
    * For the next {@linkcode MOVE_PEER_MS} milliseconds, allows the source or destination node of a move to
    * keep a copy of the volume, even if the volume then has more copies than configured.
@@ -192,6 +199,7 @@ export class Repairs {
           reason: `${reason}; its node keeps trying`,
         });
       }
+      this.#mount.slowMirrors.hurry();
       using scope = this.#mount.whileOpen(signal);
       await sleep(POLL_MS, scope.signal);
     }
@@ -221,6 +229,7 @@ export class Repairs {
     }
     for (const id of this.#leastLeft.keys()) if (!this.#failures.has(id)) this.#leastLeft.delete(id);
     for (const copy of behind.filter(({ id }) => !this.#resyncs.has(id))) {
+      if (this.#mount.slowMirrors.isSlow(copy, performance.now())) continue;
       const resync = this.#attempt(copy, () => this.#resync(copy));
       this.#resyncs.set(copy.id, resync.finally(() => this.#resyncs.delete(copy.id)));
     }
@@ -504,7 +513,7 @@ export class Repairs {
         { id },
       ) => id),
       overdue: behind.filter((id) => !this.progress.has(id) && nowMs - this.#behindMs.get(id)! > REPLACE_MS),
-      movePeer: nowMs < (this.#movePeer?.untilMs ?? 0) ? this.#movePeer!.nodeId : this.#otherNodeOfMove(),
+      movePeer: this.movePeerId,
       forNewCopy: (candidates) => spread.emptiestFirst(candidates),
     };
   }
@@ -542,7 +551,7 @@ export class Repairs {
     // Do not resync over a lossy network link, because the mirror would stall the volume's writes each time
     // it is back in sync. Skip this check if the volume is moving to that mirror's node, because the move may
     // be the only way off a bad machine.
-    if (copy.nodeId !== this.#placementView().movePeer) {
+    if (copy.nodeId !== this.movePeerId) {
       await this.#context.nodes.requireGoodLink(copy.nodeId, scope.signal);
     }
     const { allocatedBytes: dataBytes } = await mount.copy.usage();
@@ -585,6 +594,7 @@ export class Repairs {
         this.#failures.delete(copy.id);
         this.#behindMs.delete(copy.id);
       }
+      mount.slowMirrors.resyncFailed(copy.id, performance.now());
       const cause = error instanceof PeerError ? error.cause : undefined;
       if (cause instanceof RuntimeError && cause.code === "not-found") this.#missing.add(copy.id);
       throw error;

@@ -5,6 +5,7 @@ import {
   type BlockCopy,
   type DataPath,
   FileSystemError,
+  type Lag,
   type Peer,
   PeerError,
   type PrimaryState,
@@ -35,6 +36,7 @@ import {
   shrinkInSync,
   unmount,
 } from "./core/protocol.ts";
+import { SlowMirrors } from "./core/slow_mirrors.ts";
 import { amend, isPrimary, type Primary, recordError, removeCopy } from "./core/steps.ts";
 import { StallVerdicts, witnessesOf } from "./core/verdict.ts";
 import { Fetch, makeBlank, NoSpaceError } from "./fetch.ts";
@@ -79,6 +81,7 @@ export class VolumeMount {
   readonly primary: Primary;
   readonly directory: VolumeDirectory;
   readonly journaling: Journaling;
+  readonly slowMirrors = new SlowMirrors();
   /**
    * The mirror whose resync the mount is waiting for because of `min_copies`, with its progress from 0 to 1.
    */
@@ -94,6 +97,7 @@ export class VolumeMount {
    */
   dataPath: DataPath | undefined;
   readonly #replace: (ids: string[]) => Promise<void>;
+  readonly #movePeer: () => string | undefined;
   readonly #context: MirrorContext;
   readonly #first: Register;
   readonly #turn = new Mutex();
@@ -130,14 +134,19 @@ export class VolumeMount {
 
   /**
    * `value` is the volume's replicated state. `replace` adds new copies of the volume in place of those with
-   * the given ids.
+   * the given ids. `movePeer` returns the id of the other node of a move, whose copy stays even if it is slow.
    */
   constructor(
     context: MirrorContext,
-    { value, replace }: { value: Register; replace: (ids: string[]) => Promise<void> },
+    { value, replace, movePeer }: {
+      value: Register;
+      replace: (ids: string[]) => Promise<void>;
+      movePeer: () => string | undefined;
+    },
   ) {
     this.#context = context;
     this.#replace = replace;
+    this.#movePeer = movePeer;
     this.#first = value;
     this.name = value.name;
     this.primary = { holder: value.holder, copyId: value.copyId };
@@ -483,7 +492,8 @@ export class VolumeMount {
     }
     const revoked = copiesOf(this.value).filter(({ nodeId }) => this.#context.nodes.isRevoked(nodeId));
     const failed = [...state.kind === "serving" ? state.stalled : [], ...revoked.map(({ id }) => id)];
-    const kept = mirrorsToKeep(this.value, { served: state.peers, failed });
+    const slow = state.kind === "serving" && failed.length === 0 ? await this.#tooSlow(state.lags) : [];
+    const kept = mirrorsToKeep(this.value, { served: state.peers, failed: [...failed, ...slow] });
     const needsBackEnd = state.kind === "no-back-end" || this.#isUnfinished;
     if (kept !== undefined && failed.length > revoked.length && this.#needsVerdict && !needsBackEnd) {
       return { state, drop: { epoch: this.value.epoch, kept } };
@@ -497,6 +507,33 @@ export class VolumeMount {
     }
     this.#suspicion = undefined;
     return { state };
+  }
+
+  /**
+   * Records which mirrors have lagged in a probe. Returns those to drop, and postpones their resync. This asks no
+   * witness, because the node behind a saturated link would blame this one.
+   */
+  async #tooSlow(lags: readonly Lag[] = []): Promise<string[]> {
+    const { nodes, signal, log } = this.#context;
+    const { slowMirrors, value, name: volume } = this;
+    const nowMs = performance.now();
+    slowMirrors.observe(lags, nowMs);
+    const mirrors = mirrorsInSync(value);
+    const slow = slowMirrors.dispensable(mirrors.map(({ id }) => id), {
+      minCopies: minCopiesOf(value),
+      nowMs,
+    });
+    const dropped = mirrors.filter(({ id, nodeId }) => slow.includes(id) && nodeId !== this.#movePeer());
+    if (dropped.length === 0) return [];
+    // If this node's own link loses packets, all mirrors must stay in sync to take over.
+    const others = mirrors.filter((mirror) => !dropped.includes(mirror));
+    const links = await Promise.allSettled(others.map(({ nodeId }) => nodes.requireGoodLink(nodeId, signal)));
+    if (links.every(({ status }) => status === "rejected")) return [];
+    for (const { id, nodeName } of dropped) {
+      log.warn("dropping a mirror that is too slow for the writes", { volume, node: nodeName });
+      slowMirrors.dropped(id, nowMs);
+    }
+    return dropped.map(({ id }) => id);
   }
 
   /**

@@ -68,6 +68,23 @@ Deno.test("a workload gets requests after its first successful check, also while
   assert.equal(workloadState(next.manager.get(workload.id), "").health, "starting", "the health is reset");
 });
 
+Deno.test("a workload keeps its health while the watchdog has frozen it", async () => {
+  const clock = new FakeClock();
+  const { engine, health } = checkedEngine(clock);
+  const { manager } = await startManager({ engine, clock });
+  await using _manager = manager;
+  const workload = await manager.spawn(request());
+  await pass(clock, 1_000);
+  engine.frozen.add(workload.id);
+  health.exitCode = 1;
+  const { checks } = health;
+  await pass(clock, 4 * INTERVAL_MS);
+  assert.deepEqual([workload.health?.status, health.checks], ["healthy", checks]);
+  engine.frozen.clear();
+  await pass(clock, 4 * INTERVAL_MS);
+  assert.equal(workload.health?.status, "unhealthy");
+});
+
 Deno.test("an unhealthy workload is restarted by its policy if it asks for that", async () => {
   const clock = new FakeClock();
   const { engine, health } = checkedEngine(clock);

@@ -11,6 +11,7 @@ import {
   mirrorFaults,
   mirrorProblem,
   mirrorState,
+  SPEED_UP,
 } from "../../../storage/volumes/core/mirroring.ts";
 import { explained, type Finding } from "./finding.ts";
 import { backupTimes, isReplacedData, liveMirrors, nodeName, reachIn, type Snapshot } from "./snapshot.ts";
@@ -74,7 +75,7 @@ export function volumeFindings(snapshot: Snapshot): Finding[] {
         topic: "copies",
         subject,
         text,
-        remedy: decision ?? spareDecision(snapshot, volume.register) ??
+        remedy: decision ?? spareDecision(snapshot, volume.register) ?? slowRemedy(volume.register) ??
           `wait for the repair. If the warning stays, look for the reason in "hypercore volume list"`,
         blamed,
       });
@@ -109,6 +110,11 @@ export function volumeFindings(snapshot: Snapshot): Finding[] {
     }
     return found;
   });
+}
+
+function slowRemedy(register: Register): string | undefined {
+  if (!copiesOf(register).some(({ isSlow, isInSync }) => isSlow && !isInSync)) return undefined;
+  return `${SPEED_UP}. Writes continue without it, and its resync is retried at growing intervals`;
 }
 
 /**

@@ -50,6 +50,17 @@ export function amend(primary: Primary, fields: Partial<Omit<Mirroring, "copies"
       : undefined;
 }
 
+/** Returns the update that marks exactly the copies `ids` as slow, without starting a new epoch. */
+export function markSlow(primary: Primary, ids: readonly string[]): Update {
+  return (current) => {
+    if (!isPrimary(primary, current) || current.mirroring === undefined) return undefined;
+    const copies = current.mirroring.copies.map(({ isSlow: _, ...copy }) =>
+      ids.includes(copy.id) ? { ...copy, isSlow: true } : copy
+    );
+    return { ...current, mirroring: { ...current.mirroring, copies } };
+  };
+}
+
 /**
  * Returns the update of a volume's replicated state that sets its number of copies and its size. Lowering the
  * number of copies below `minCopies` also lowers `minCopies`. Turning mirrors on clears an earlier minimum.

@@ -179,21 +179,20 @@ export function isInSyncOn(register: Register, nodeId: string): boolean {
 
 /**
  * The state of a copy as shown to operators. An `unconfirmed` copy was in sync, but this node cannot tell
- * whether it still is.
+ * whether it still is. A copy that is `too slow` was dropped for that, and waits for its next resync.
  */
-export type MirrorState = "in sync" | "catching up" | "missing" | "unconfirmed";
+export type MirrorState = "in sync" | "catching up" | "too slow" | "missing" | "unconfirmed";
 
 /**
- * Returns whether a volume's copy is in sync, catching up, missing or unconfirmed, as far as this node can
- * know.
+ * Returns the state of a volume's copy, as far as this node can know.
  */
 export function mirrorState(
-  { isInSync, nodeId }: MirrorCopy,
+  { isInSync, isSlow, nodeId }: MirrorCopy,
   { register, reach }: { register: Register; reach: NodeReach },
 ): MirrorState {
   const isLive = (id: string) => reach(id) !== "away";
   if (!isLive(nodeId)) return "missing";
-  if (!isInSync) return "catching up";
+  if (!isInSync) return isSlow ? "too slow" : "catching up";
   // Trust the volume's known state only if a majority of its voters, or every in-sync copy, is reachable.
   // Otherwise the unreachable nodes may have continued with another copy.
   const isCurrent = hasLiveMajority(register, isLive) ||
@@ -282,6 +281,8 @@ function overriddenMinimum(volumes: readonly Register[], minCopies: number): str
       `to change that, run "${commandLine`hypercore volume set ${lowered.name} --min-copies ${minCopies}`}"`;
 }
 
+/** The remedy for a copy that cannot keep up with a volume's writes. */
+export const SPEED_UP = "give the slow copy a faster link or disk";
 const DAMAGED = "its file system is damaged, and mounted read-only";
 const REPAIR = "docs/guides/mirrors.md explains the repair";
 /** The warning for a volume whose file system cannot be repaired automatically. */
@@ -306,7 +307,15 @@ export function mirrorFaults(register: Register): MirrorFault[] {
   const remedy = growsByItself(register)
     ? "it grows when all its copies are in sync and their disks have more free space"
     : `run "${commandLine`hypercore volume set ${register.name} --size SIZE`}"`;
+  const slow = mirrorsInSync(register).filter(({ isSlow }) => isSlow).map(({ nodeName }) => nodeName);
   return [
+    ...slow.length > 0
+      ? [{
+        aspect: "its writes wait for a slow copy",
+        text: `its writes wait for seconds, because ${slow.join(" and ")} cannot keep up`,
+        remedy: SPEED_UP,
+      }]
+      : [],
     ...isDamaged ? [{ aspect: DAMAGED, text: DAMAGED, remedy: REPAIR }] : [],
     ...differingBlocks > 0
       ? [{

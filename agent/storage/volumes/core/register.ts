@@ -252,6 +252,8 @@ export interface MirrorCopy {
   nodeName: string;
   /** Whether the copy has every acknowledged write, so that it may take over. */
   isInSync: boolean;
+  /** Whether the copy delays the writes or, if it is not in sync, was dropped for that and waits for its resync. Only for reports. */
+  isSlow?: boolean;
 }
 
 /** The time interval (`afterMs`, `untilMs`], in milliseconds since 1970. */

@@ -221,7 +221,8 @@ export type VolumeCopy = Message<"hypercore.v1.VolumeCopy"> & {
   node: string;
 
   /**
-   * State of this copy of the volume: "in sync", "catching up" (being resynced), "missing" or "unconfirmed".
+   * State of this copy of the volume: "in sync", "catching up" (being resynced), "too slow" (dropped,
+   * and waiting for its next resync), "missing" or "unconfirmed".
    *
    * @generated from field: string state = 2;
    */
