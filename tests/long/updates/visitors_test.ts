@@ -14,7 +14,7 @@ const IMAGE = "test/shop:1";
 const ENOUGH = 12;
 
 /** The program needs two seconds to start, and finishes no request when it is stopped. */
-function compose(changes: object): string {
+function compose(changes: object, others: object): string {
   const web = {
     image: IMAGE,
     command: ["sh", "-c", "sleep 2; exec httpd -f -p 80 -h /www"],
@@ -26,8 +26,8 @@ function compose(changes: object): string {
   };
   return JSON.stringify({
     name: "shop",
-    services: { web },
-    volumes: { data: { "x-hypercore": { copies: 2, min_copies: 1, size: "256m" } } },
+    services: { web, ...others },
+    volumes: { data: { "x-hypercore": { copies: 2, min_copies: 1, size: "256m" } }, tables: {} },
   });
 }
 
@@ -108,16 +108,23 @@ async function startShop(stack: AsyncDisposableStack) {
   const flags = ["--profile", "lan", "--cluster-tls-cert", certFile, "--cluster-tls-key", keyFile];
   const cluster = stack.use(await LiveCluster.start(3, { flags, isUrgent: true, spareHosts: 1 }));
   const { agents, agents: [n1] } = cluster;
-  const image = busyboxImage({
-    layers: [{ "www/cgi-bin": { dir: true }, "www/cgi-bin/order": { content: ORDER, mode: 0o755 } }],
-  });
-  for (const agent of agents) await agent.load(image, IMAGE);
-  const deploy = async (changes: object, { fails = false } = {}) => {
-    await Deno.writeTextFile(`${dir}/compose.yaml`, compose(changes));
+  /** Loads an image of the shop, whose digest depends on its name. */
+  const load = async (name: string) => {
+    const layers = [{
+      "www/cgi-bin": { dir: true },
+      "www/cgi-bin/order": { content: ORDER, mode: 0o755 },
+    }] as const;
+    await Promise.all(
+      agents.map((agent) => agent.load(busyboxImage({ text: name, layers: [...layers] }), name)),
+    );
+  };
+  await load(IMAGE);
+  const deploy = async (changes: object, { fails = false, others = {} } = {}) => {
+    await Deno.writeTextFile(`${dir}/compose.yaml`, compose(changes, others));
     const { code, err } = await n1.cli(["deploy", "--yes", "-f", `${dir}/compose.yaml`]);
     assert.equal(code !== 0, fails, err);
   };
-  return { cluster, deploy };
+  return { cluster, deploy, load };
 }
 
 Deno.test("visitors wait for a site that is switching, and no POST is executed twice", async (t) => {
@@ -217,6 +224,52 @@ Deno.test("visitors reach a replica without volumes while it sleeps, or two agen
     );
     const updated = deploy({ ...sleepy, environment: { VERSION: "2" } });
     assert.deepEqual(failed(await visit(cluster, { via: [n2, n3], act: () => updated })), []);
+  });
+});
+
+Deno.test("releases of a site with uploads and a database", async (t) => {
+  await using stack = new AsyncDisposableStack();
+  const { cluster, deploy, load } = await startShop(stack), [n1, n2] = cluster.agents;
+  const db = {
+    image: "test/postgres:1",
+    command: ["httpd", "-f", "-p", "80", "-h", "/www"],
+    healthcheck: { test: "wget -qO/dev/null http://127.0.0.1/" },
+    volumes: ["tables:/var/lib/postgresql/data"],
+  };
+  const MIGRATE = "wget -qO/dev/null http://db/ && touch /data/migrated";
+  const GOOD = `${MIGRATE} && sleep 2 && exec httpd -f -p 80 -h /www`;
+  let version = 1;
+  /** Deploys a new image that runs `script`, and returns the requests that visitors have sent meanwhile. */
+  const release = async (script: string, keys = {}) => {
+    const image = `test/shop:${++version}`;
+    await load(image);
+    const web = { image, command: ["sh", "-c", script], restart: "always", depends_on: ["db"], ...keys };
+    const act = () => deploy(web, { fails: script !== GOOD, others: { db } });
+    return await visit(cluster, { via: [n1, n2], act });
+  };
+  const served = () => n1.ok("exec", "shop/web", "cat", "/www/index.html");
+  await load(db.image);
+  await deploy({ depends_on: ["db"] }, { others: { db } });
+
+  await step(t, "by default, a good release fails no request", async () => {
+    const visits = await release(GOOD);
+    assert.deepEqual(failed(visits), []);
+    await checkOrders(n1, visits);
+  });
+  await step(t, "by default, a typo heals by itself", async () => {
+    await checkOrders(n1, await release("exit 3"));
+    assert.equal(await served(), "test/shop:2");
+  });
+  await step(t, "with start-first, neither a good nor a bad release fails a request", async () => {
+    const keys = { deploy: { update_config: { order: "start-first" } } };
+    const visits = [...await release(GOOD, keys), ...await release(`${MIGRATE}; exit 3`, keys)];
+    assert.deepEqual(failed(visits), []);
+    assert.equal(await served(), "test/shop:4");
+    await checkOrders(n1, visits);
+  });
+  await step(t, "without a volume, visitors wait while all replicas stop for the database", async () => {
+    const keys = { volumes: [], tmpfs: ["/data"], scale: 2 };
+    assert.deepEqual(failed([...await release(GOOD, keys), ...await release(GOOD, keys)]), []);
   });
 });
 
