@@ -114,8 +114,8 @@ export const DETAILS: Readonly<Record<string, readonly string[]>> = {
     "interrupted, run it again.",
     "Some options last beyond this command. --backup stays on even after `down` and `up`. --min-copies lasts " +
     "until you pass --copies without it. The choice of --trust-tokens is remembered, and only root can change it.",
-    "--yes also lets --scale add replicas that write to the same data. --grant allows its access even if a " +
-    "workload could have modified the project's files.",
+    "--yes also lets --scale and start-first add a second writer to a service's data. --grant allows its access " +
+    "even if a workload could have modified the project's files.",
     "An earlier image starts on data that a later image has run on only with --grant earlier-image, not with --yes.",
     "Without --verbose, at most five new notes are printed. Warnings from an earlier successful deploy are only " +
     "counted, unless something is broken.",

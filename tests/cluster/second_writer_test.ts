@@ -56,9 +56,11 @@ Deno.test("data gets a second writer only with consent, and a database never", a
     await cli("up --scale web=2 --dry-run");
     assert.equal(await count("web:1"), 1);
   });
-  await t.step("an answer or --yes consents, and readers need no consent", async () => {
+  await t.step("an answer or --yes consents for good, and readers need no consent", async () => {
     await cli("scale web=2 reader=2", 0, typing("y"));
+    await cli("scale web=1");
     await cli("scale web=3");
+    await until("the first additional replica has stopped", async () => await count("web:1") === 3);
     assert.deepEqual([await count("web:1"), await count("reader:1")], [3, 2]);
     await cli("up --scale files=2 --yes files");
     assert.equal(await count("files:1"), 2);

@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { REVISION } from "../../agent/apps/store/keys.ts";
+import { decodeRevision, encodeRevision } from "../../agent/apps/store/revision_encoding.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
@@ -61,12 +63,29 @@ Deno.test("an update follows one rule for databases, volumes and start-first", a
     await cli("up --yes");
     await cli("update shop/web --image web:5");
     assert.deepEqual([beside.get("web:4"), beside.get("web:5")], [["web:3"], ["web:4"]]);
-    for (const count of [2, 1, 2]) await cli(`scale shop/web=${count}`);
+    await cli("scale shop/web=2");
   });
   await t.step("start-first has no effect on a database", async () => {
     db = { ...db, image: "store:2", ...START_FIRST };
     await write(5, { ...UPLOADS, ...START_FIRST });
     assert.match(await cli("up"), /start-first has no effect on db: it is a database/);
     assert.deepEqual(beside.get("store:2"), []);
+  });
+  await t.step("start-first has no effect on a volume in a revision that 0.6.0 has stored", async () => {
+    const { records } = node.running;
+    for (const record of records.list(REVISION)) {
+      const revision = {
+        ...decodeRevision(records.open(record)),
+        databases: [],
+        sideBySide: [],
+        sharedWrites: [],
+      };
+      await records.put(record.key, encodeRevision(revision), { isSecret: true });
+    }
+    assert.match(
+      await cli("update shop/web --image web:6"),
+      /start-first has no effect on web: .*hypercore up/,
+    );
+    assert.deepEqual(beside.get("web:6"), []);
   });
 });

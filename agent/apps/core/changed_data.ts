@@ -15,7 +15,7 @@ import { imageOf, isRecorded, isSameImage, type RunImage } from "./image_version
 import { hasCompleted } from "./readiness.ts";
 import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
 import { shareFiles, sharesMounts } from "./start_plan.ts";
-import { databasesOf, runsSideBySide } from "./update_order.ts";
+import { databasesIn, runsSideBySide } from "./update_order.ts";
 
 /** A new replica that has started another image on the data of old services. */
 export interface DataChange {
@@ -61,12 +61,6 @@ export function canWrite(
   ];
   return hasData({ mounts: mounts.filter(({ readOnly }) => !readOnly) }) ||
     declaredBy(slotIdOf(application, replica)).length > 0;
-}
-
-/** Returns the databases of the desired revision that a service depends on, before or after the update. */
-export function databasesIn({ target, serving }: Situation, name: string): string[] {
-  const before = { services: serving?.services ?? [], databases: target.databases };
-  return [...new Set([...databasesOf(target, name), ...databasesOf(before, name)])];
 }
 
 /** Returns whether two services, which may be the same, depend on a common database. */

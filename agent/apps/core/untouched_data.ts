@@ -12,9 +12,9 @@ import { commonDirectory } from "../../spec/directories.ts";
 import { asBindMounts } from "../../spec/directory_volumes.ts";
 import { needsAdmin } from "../../spec/host/host_privileges.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
-import { canWrite, databasesIn, mayHaveStarted } from "./changed_data.ts";
+import { canWrite, mayHaveStarted } from "./changed_data.ts";
 import { desiredReplicas, type Inquiry, type Situation } from "./situation.ts";
-import { runsSideBySide } from "./update_order.ts";
+import { databasesIn, runsSideBySide } from "./update_order.ts";
 
 /** Returns the inquiry into a failed update. Returns undefined if no footprints could settle the question. */
 export function inquiryOf(situation: Situation): Inquiry | undefined {

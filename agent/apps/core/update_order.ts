@@ -29,6 +29,12 @@ export function databasesOf(
   return databases.filter((database) => needed.some(({ service }) => service === database));
 }
 
+/** Returns the databases of the desired revision that a service depends on, before or after the update. */
+export function databasesIn({ target, serving }: Update, name: string): string[] {
+  const before = { services: serving?.services ?? [], databases: target.databases };
+  return [...new Set([...databasesOf(target, name), ...databasesOf(before, name)])];
+}
+
 /** Reports whether `order: start-first` applies to a service in a revision's rollout. */
 export function runsSideBySide({ sideBySide }: Pick<AppRevision, "sideBySide">, name: string): boolean {
   return sideBySide.includes(name);
@@ -42,8 +48,7 @@ export function databasesToLeave(image: RunImage, { serving, target }: Update): 
   const { service: name } = image;
   if (target.databases.length === 0 || target.databases.includes(name)) return [];
   if (runsSideBySide(target, name) || hasImage(target, image)) return [];
-  const before = databasesOf({ ...target, services: serving?.services ?? [] }, name);
-  return [...new Set([...before, ...databasesOf(target, name)])];
+  return databasesIn({ serving, target }, name);
 }
 
 /** Returns the databases that all serving replicas of a service must leave, which they then do together. */

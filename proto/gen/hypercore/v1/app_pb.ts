@@ -1243,8 +1243,8 @@ export type DeployRequest = Message<"hypercore.v1.DeployRequest"> & {
   acceptsLaterData: boolean;
 
   /**
-   * Consent that several replicas of a service write to the same data, although `declared_replicas` is at
-   * most 1. See ScaleRequest.allows_shared_writes.
+   * Consent that several replicas of a service, or with `start_first` two versions, write to the same data,
+   * although `declared_replicas` is at most 1. See ScaleRequest.allows_shared_writes.
    *
    * @generated from field: bool allows_shared_writes = 130;
    */
@@ -1467,7 +1467,7 @@ export type ScaleRequest = Message<"hypercore.v1.ScaleRequest"> & {
 
   /**
    * Consent that several replicas of a service write to the same data. A database's directory never gets a
-   * second replica.
+   * second replica. The application remembers the consent.
    *
    * @generated from field: bool allows_shared_writes = 130;
    */
