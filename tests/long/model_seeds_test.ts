@@ -2,20 +2,20 @@
 import assert from "node:assert/strict";
 import { ModelCluster } from "../model/cluster.ts";
 import { play } from "../model/play.ts";
-import { formatSequence, randomSequence } from "../model/sequence.ts";
+import { parseSequence } from "../model/sequence.ts";
 
-/** One mirrored project that is restored after `down -v`, and one with a copied data file and a failed update. Choose new seeds if the commands change. */
-const SEEDS = [7207, 2280];
 /** Docker, power cuts and a failing restore take too long for this short form. */
-const WITHOUT = /compose|docker|reboots|dies|shut-down|power-cut|before-rename/;
-const STEPS = 8;
+const SEQUENCES = [
+  "mirrored: up checkout-renamed backup down-v restore/agent:33 up update scale-out",
+  "copied-file: up-profile edit-local-data failed-update rollback rename-directory backup update up",
+  "mirrored: up typo-in-db typo-in-web web-migrates-db",
+];
 
-Deno.test("random commands of an owner leave the data as the model expects", async (t) => {
+Deno.test("the commands of an owner leave the data as the model expects", async (t) => {
   await using cluster = await ModelCluster.start();
-  for (const [number, seed] of SEEDS.entries()) {
-    const sequence = randomSequence(seed, { without: WITHOUT, length: STEPS });
-    await t.step(`seed ${seed}, ${formatSequence(sequence)}`, async () => {
-      const failure = await play(cluster, sequence, { number });
+  for (const [number, text] of SEQUENCES.entries()) {
+    await t.step(text, async () => {
+      const failure = await play(cluster, parseSequence(text), { number });
       assert(failure === undefined, `${failure?.transcript}\n${failure?.violation.message}`);
     });
   }

@@ -7,10 +7,11 @@ import { buildImage, dockerArchiveTar } from "../support/images.ts";
 import { TestLan } from "../support/lan.ts";
 import { makeStateDir } from "../support/state_dir.ts";
 import { until } from "../support/until.ts";
+import { imageOf } from "./project.ts";
 
 const NODES = 3;
 
-/** Three machines with real agents, which have the images `ledger:1` to `ledger:3`. Many sequences run on one cluster. */
+/** Three machines with real agents, which have five versions of the image of ledger.c. Many sequences run on one cluster. */
 export class ModelCluster implements AsyncDisposable {
   readonly machines: Machine[] = [];
   readonly #withDocker = new Set<Machine>();
@@ -148,14 +149,14 @@ async function buildPrograms(dir: string): Promise<void> {
   };
   await compile("cc", "-shared", "-fPIC", "-o", `${dir}/kill_after_sync.so`, "kill_after_sync.c");
   const images = [];
-  for (const version of [1, 2, 3]) {
+  for (const version of [1, 2, 3, 4, 5]) {
     await compile("musl-gcc", "-static", `-DVERSION=${version}`, "-o", `${dir}/ledger`, "ledger.c");
     const layer = {
       ledger: { bytes: await Deno.readFile(`${dir}/ledger`), mode: 0o755 },
       data: { dir: true as const },
     };
     const image = buildImage({ layers: [layer], config: { Entrypoint: ["/ledger"] } });
-    images.push({ image, names: [`ledger:${version}`] });
+    images.push({ image, names: [imageOf(version)] });
   }
   await Deno.writeFile(`${dir}/images.tar`, dockerArchiveTar(images));
 }

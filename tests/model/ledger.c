@@ -1,5 +1,6 @@
-// The service of the model-based test. It keeps one row per line in /data/rows. VERSION is 1, 2 or 3.
-// Version 3 migrates the data, and then fails. So does any version if FAIL is set.
+// The service of the model-based test. It keeps one row per line in /data/rows. VERSION is 1 to 5.
+// Version 3 migrates the data, and then fails. So does any version if FAIL is set. Version 4 fails at once.
+// Version 5 leaves its own data alone, stores a row in the service "db", and then fails.
 //
 //   ledger serve NAME   locks the data, and serves HTTP: "GET /ROW" stores a row, and each response has the version and all rows
 //                       "GET /late-ROW" keeps a row in memory, and writes it without a sync when the server is stopped
@@ -7,6 +8,7 @@
 //   ledger check        succeeds once the server listens
 #define _GNU_SOURCE
 #include <fcntl.h>
+#include <netdb.h>
 #include <netinet/in.h>
 #include <signal.h>
 #include <stdio.h>
@@ -69,6 +71,16 @@ static void respond(int client) {
   dprintf(client, "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: %zu\r\n\r\n%d\n%s", strlen(rows) + 2, VERSION, rows);
 }
 
+static void migrate_as_client(void) {
+  struct addrinfo *db;
+  char response[64];
+  int server = must(socket(AF_INET, SOCK_STREAM, 0), "socket");
+  if (getaddrinfo("db", "8080", &(struct addrinfo){.ai_family = AF_INET}, &db) != 0) return;
+  must(connect(server, db->ai_addr, db->ai_addrlen), "connect");
+  dprintf(server, "GET /migrated-by-client HTTP/1.1\r\n\r\n");
+  while (read(server, response, sizeof response) > 0) {}
+}
+
 // Like a database, the server takes a moment to shut down, and holds its lock meanwhile.
 static void stop(int signal) {
   usleep(300000);
@@ -85,6 +97,8 @@ int main(int argc, char **argv) {
     store(argv[2]);
     return 0;
   }
+  if (VERSION == 5) migrate_as_client();
+  if (VERSION >= 4) return 1;
   signal(SIGTERM, stop);
   signal(SIGPIPE, SIG_IGN);
   int lock = must(open("/data/lock", O_RDWR | O_CREAT, 0644), "open");

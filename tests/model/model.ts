@@ -76,6 +76,8 @@ export interface Command {
 
 /** The rows that ledger.c writes by itself. */
 export const [MIGRATED, DOWNGRADED, SECOND_WRITER] = ["migrated", "downgraded", "second-writer"];
+/** The row that version 5 of `web` stores in `db`. */
+export const MIGRATED_BY_CLIENT = "migrated-by-client";
 /** The row that `run` writes. */
 export const JOB_ROW = "job";
 
@@ -231,6 +233,16 @@ const TABLE = {
       Object.assign(model, { previous: model.deployed, hasUpdateFailed: true });
     },
   },
+  // Version 4 leaves the data untouched. The earlier version must return by itself, and a later edit needs no consent.
+  "typo-in-db": {
+    weight: 3,
+    isPossible: isUpToDate,
+    edit: ({ file }) => file.edits++,
+    apply: upAfterFailure,
+  },
+  "typo-in-web": { weight: 3, isPossible: isUpToDate, apply: forgetRevisions },
+  // Version 5 of `web` writes to `db` and fails. Version 1 must stay away until the owner deploys it with consent.
+  "web-migrates-db": { weight: 3, isPossible: isUpToDate, apply: forgetRevisions, needsQuiet: true },
   // An edit that keeps the image rolls back by itself.
   "failed-edit": {
     weight: 2,
@@ -297,10 +309,7 @@ const TABLE = {
     // Creating a mirrored volume takes three reachable nodes, so the database's volume must exist.
     isPossible: (model) =>
       model.setup === "mirrored" && model.data.db !== undefined && (isDown(model) || isRunning(model)),
-    apply(model) {
-      up(model);
-      forgetRevisions(model);
-    },
+    apply: upAfterFailure,
   },
 } satisfies Record<string, Command>;
 
@@ -347,6 +356,11 @@ function up(model: Model): void {
   model.previous = isIntact(model) && hasSameNames && !isFileDeployed(model) ? deployed : undefined;
   model.place = "cluster";
   start(model, ["db", "web"]);
+}
+
+function upAfterFailure(model: Model): void {
+  up(model);
+  forgetRevisions(model);
 }
 
 function fromDocker(model: Model): void {

@@ -6,16 +6,18 @@ import { until } from "../support/until.ts";
 import { type Advice, adviceIn } from "./advice.ts";
 import type { ModelCluster } from "./cluster.ts";
 import {
+  addRow,
   type CommandName,
   COMMANDS,
   forgetRevisions,
   JOB_ROW,
+  MIGRATED_BY_CLIENT,
   type Model,
   needsConsent,
   newModel,
   type Setup,
 } from "./model.ts";
-import { composeFile, directoryOf, type Identity, type Mistake, webServiceOf } from "./project.ts";
+import { composeFile, directoryOf, type Identity, imageOf, type Mistake, webServiceOf } from "./project.ts";
 import type { Step } from "./sequence.ts";
 import { type Rule, Violation } from "./violation.ts";
 import { Visitor } from "./visitor.ts";
@@ -169,12 +171,20 @@ export class Owner {
       case "update": {
         const version = this.model.deployed.version === 1 ? 2 : 1;
         return await this.#startVersion(
-          `hypercore update ${this.#name}/db --image ledger:${version}`,
+          `hypercore update ${this.#name}/db --image ${imageOf(version)}`,
           version,
         );
       }
       case "failed-update":
         return await this.#failUpdate();
+      case "typo-in-db":
+        await this.#upWith({ role: "db", version: 4 });
+        await this.#visitor.untilServed();
+        return void await this.#must(`${hypercore} up --yes`);
+      case "typo-in-web":
+        return void await this.#upWith({ role: "web", version: 4 });
+      case "web-migrates-db":
+        return await this.#failClient();
       case "failed-edit":
         return void await this.#upWith("setting");
       case "run":
@@ -260,12 +270,22 @@ export class Owner {
   }
 
   async #failUpdate(): Promise<void> {
-    const output = await this.#upWith("image");
+    const output = await this.#upWith({ role: "db", version: 3 });
     const rollback = /(hypercore rollback [\w ]+) --yes/.exec(output)?.[1];
     if (rollback === undefined) {
       throw new Violation("working site", "a failed update does not advise a rollback");
     }
     this.#advisedRollback = rollback;
+  }
+
+  async #failClient(): Promise<void> {
+    await this.#upWith({ role: "web", version: 5 });
+    addRow(this.model, "db", MIGRATED_BY_CLIENT);
+    this.model.services.web = "stopped";
+    await this.#expectRejection(`${this.#hypercore} up --yes`, "expected data");
+    await this.#visitor.check();
+    await this.#must(`${this.#hypercore} up --yes --grant earlier-image`);
+    this.model.services.web = "running";
   }
 
   async #expectRejection(line: string, rule: Rule): Promise<string> {

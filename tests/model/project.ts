@@ -8,8 +8,13 @@ export interface Identity {
   firstPort: number;
 }
 
-/** What makes `db` fail. The failing image migrates the data first. */
-export type Mistake = "image" | "setting";
+/** What makes a release fail: a setting of `db`, or a version of ledger.c for one service. */
+export type Mistake = "setting" | { role: Role; version: 3 | 4 | 5 };
+
+/** Returns the name of an image. Together with PGDATA, the name makes Hypercore recognize `db` as a database. */
+export function imageOf(version: number): string {
+  return `postgres-ledger:${version}`;
+}
 
 /** Returns the Compose file, on one line. */
 export function composeFile(
@@ -17,9 +22,10 @@ export function composeFile(
   { identity, setup, mistake }: { identity: Identity; setup: Setup; mistake?: Mistake },
 ): string {
   const file = setup === "copied-file" ? "/rows" : "";
-  const version = mistake === "image" ? 3 : definition.version;
+  const broken = mistake === "setting" ? undefined : mistake;
   const service = (role: Role, mount: string) => ({
-    image: `ledger:${role === "db" ? version : 1}`,
+    image: imageOf(role === broken?.role ? broken.version : role === "db" ? definition.version : 1),
+    ...role === broken?.role && role !== "db" && { depends_on: ["db"] },
     command: ["serve", `${identity.name}/${role}`],
     ports: [`${portOf(role, identity, definition)}:8080`],
     volumes: [mount],
@@ -34,7 +40,11 @@ export function composeFile(
   const services = {
     db: {
       ...service("db", "data:/data"),
-      environment: { EDITS: `${definition.edits}`, ...mistake === "setting" && { FAIL: "1" } },
+      environment: {
+        PGDATA: "/data",
+        EDITS: `${definition.edits}`,
+        ...mistake === "setting" && { FAIL: "1" },
+      },
     },
     [webServiceOf(definition)]: service(
       "web",
