@@ -7,7 +7,7 @@ import { isDirectoryMount } from "../volumes/container_mounts.ts";
 import { FileMark } from "../volumes/file_mark.ts";
 
 /** Time after which a container's connections are no longer watched, and count as unknown, in milliseconds. */
-const WATCH_MS = 30 * 60_000;
+export const WATCH_MS = 30 * 60_000;
 
 interface Watched {
   mark: FileMark;

@@ -234,3 +234,11 @@ Deno.test("a directory that keeps unchanged zones is like a new one", () => {
     assert.deepEqual(kept, fresh, `round ${round}`);
   }
 });
+
+Deno.test("a virtual address is traced to its service, and never passes for an outside address", () => {
+  const node = new Node().set(replica("shop/db", { address: A }));
+  const [address] = node.ask("db")!;
+  assert.deepEqual(node.directory.ownersOf(address), ["shop/db"]);
+  assert.deepEqual(node.directory.ownersOf(A), [A]);
+  assert.deepEqual(new Directory().ownersOf(address), ["/"]);
+});
