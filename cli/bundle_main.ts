@@ -1,14 +1,17 @@
 /**
- * Main module of the bundle that tools/build.sh creates. Runs the smallest program that has the command:
- * a small program (small_programs.ts), or else a script (bundle_script.ts).
+ * Main module of the bundle that tools/build.sh creates. Runs the smallest program that has the command: a small program
+ * (small_programs.ts), or `commands.js` with all commands but the agent, or `agent.js`. Each is an ES module, so Deno caches its
+ * compiled code.
  */
 
 import { runCommonJs } from "../runtime/deno/lazy_modules.ts";
 import { lightModule } from "../runtime/deno/light_modules.ts";
+import { LIGHT_TIMERS } from "../runtime/deno/light_timers.ts";
+import { nodeModule } from "../runtime/deno/modules.ts";
 import type { SmallMain } from "./small_main.ts";
 import { smallProgramOf } from "./small_programs.ts";
 
-/** The module for which the small programs have a substitute (runtime/deno/light_decoder.ts). */
+/** The module for which the programs of commands have a substitute (runtime/deno/light_decoder.ts). */
 const DECODER = "@exodus/bytes/encoding-lite.js";
 
 // The bundler leaves an import of a computed URL as it is.
@@ -17,14 +20,16 @@ const load = (file: string) => import(new URL(file, import.meta.url).href);
 // The proxy starts through this module too, because a compiled executable cannot run any other script. The
 // import never returns.
 if (Deno.args[0] === "proxy-process") await load("proxy.js");
-const small = smallProgramOf(Deno.args);
-if (small !== undefined) {
-  const { default: program, decoder, settingNames } = await load(`${small}.js`);
-  const { main } = runCommonJs<{ main: SmallMain }>(
-    program,
-    (id) => id === DECODER ? runCommonJs(decoder, lightModule) : lightModule(id),
-  );
-  Deno.exit(await main(settingNames));
+// `cluster` is an alias of `agent`.
+if (["agent", "cluster"].includes(Deno.args[0])) {
+  const { default: program } = await load("agent.js");
+  Deno.exit(await runCommonJs<typeof import("./mod.ts")>(program, nodeModule).main());
 }
-const script: typeof import("./bundle_script.ts") = await load("script.js");
-Deno.exit(await script.main());
+const { default: program, decoder, settingNames } = await load(
+  `${smallProgramOf(Deno.args) ?? "commands"}.js`,
+);
+const { main } = runCommonJs<{ main: SmallMain }>(program, lightModule, {
+  timers: LIGHT_TIMERS,
+  packages: { [DECODER]: () => runCommonJs(decoder, lightModule) },
+});
+Deno.exit(await main(settingNames));

@@ -1,4 +1,5 @@
 import { existsSync } from "node:fs";
+import { executablePath } from "../runtime/deno/executable_path.ts";
 import { directoryForChild } from "../runtime/lib/processes.ts";
 
 /**
@@ -9,7 +10,7 @@ export async function startDetached(args: readonly string[]): Promise<void> {
   // Get the words of this process's command line that come before `Deno.args`: Deno's own options and the
   // main module.
   const words = (await Deno.readTextFile("/proc/self/cmdline")).split("\0").slice(1, -1 - Deno.args.length);
-  const command = ["setsid", "--fork", Deno.execPath(), ...words, ...args];
+  const command = ["setsid", "--fork", executablePath(), ...words, ...args];
   const scope = ["systemd-run", Deno.uid() === 0 ? "--system" : "--user", "--scope", "--collect"];
   if (existsSync("/run/systemd/system") && await succeeds([...scope, ...command])) return;
   if (!await succeeds(command)) throw new Error("setsid has failed");

@@ -12,7 +12,7 @@ for (const name of ["setTimeout", "clearTimeout", "setInterval", "fetch", "Buffe
   Object.defineProperty(globalThis, name, { get: () => (console.error("used", name), value) });
 }`;
 
-Deno.test("the commands of the built small programs load none of Node's modules", {
+Deno.test("the built programs of everyday commands load none of Node's modules", {
   ignore: !Deno.env.has("HYPERCORE_BUNDLE"),
 }, async () => {
   const replica = { application: "shop", service: "web", slot: 1 };
@@ -33,6 +33,7 @@ Deno.test("the commands of the built small programs load none of Node's modules"
     secrets: { list: () => ({}) },
     workloads: {
       inspect: () => ({ workload: { id: "w1" } }),
+      spawn: () => ({ node: "n1" }),
       async *exec() {
         yield { response: { case: "exitCode", value: 0 } };
       },
@@ -68,8 +69,33 @@ Deno.test("the commands of the built small programs load none of Node's modules"
     "volume create data --json",
     "image list",
     "secret list",
+    "config --services",
+    "spawn --dry-run web",
   ];
   for (const command of commands) assert.equal(await errorsOf(...command.split(" ")), "", command);
   // The keys of a configuration file are checked against the flags of all commands, including the agent's.
   for (const command of [["ps"], ["volume", "list"]]) await errorsOf(...command, "--config", "settings.toml");
+});
+
+Deno.test("Deno caches the compiled code of each built program", {
+  ignore: !Deno.env.has("HYPERCORE_BUNDLE"),
+}, async () => {
+  await using cleanup = new AsyncDisposableStack();
+  const DENO_DIR = cleanup.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  for (const [command, file] of [["ps", "everyday"], ["spawn", "commands"], ["agent", "agent"]]) {
+    const cacheUse = async () => {
+      const args = denoArgs([command, "--help"], ["--log-level=debug"]);
+      const { stderr } = await new Deno.Command(Deno.execPath(), { args, env: { DENO_DIR } }).output();
+      const lines = new TextDecoder().decode(stderr).split("\n").filter((line) =>
+        line.includes(`/${file}.js`)
+      );
+      return lines.flatMap((line) => /code cache hit|Updating V8 code cache/.exec(line) ?? []);
+    };
+    // Code that V8 rejects is stored again.
+    assert.deepEqual(
+      [await cacheUse(), await cacheUse()],
+      [["Updating V8 code cache"], ["code cache hit"]],
+      file,
+    );
+  }
 });

@@ -46,11 +46,6 @@ export interface Io {
   onSignal(signal: Deno.Signal, listener: () => void): () => void;
   /** Waits for `ms` milliseconds. Rejects when the signal aborts. */
   sleep(ms: number, signal: AbortSignal): Promise<void>;
-  /**
-   * Replaces `setTimeout` for the timeouts of calls to a local agent. The timer need not keep the process
-   * running. Returns a function that cancels it.
-   */
-  startTimer?(ms: number, action: () => void): () => void;
   /** Reads a file with {@linkcode decodeText}. */
   readTextFile(path: string): string;
   /** Whether a file is locked exclusively through another file descriptor; see flock(2). */
@@ -66,11 +61,6 @@ export interface Io {
   onConnect?(close: () => void): void;
   /** Starts this program with other arguments, so that it outlives this process and its terminal. Absent in tests. */
   startDetached?(args: readonly string[]): Promise<void>;
-  /**
-   * Called when the agent is ready. The bundled program then caches its compiled code, so that later starts
-   * are faster.
-   */
-  onReady?(): Promise<void>;
 }
 
 /** Reports whether standard output gets colors. */

@@ -29,7 +29,7 @@ import { settingNamesOf } from "./options/settings.ts";
 import { hideSecretArguments } from "./process_arguments.ts";
 
 /** Runs the command line of this process. Returns the exit code. */
-export function main(hooks: Pick<Io, "onReady"> = {}): Promise<number> {
+export function main(): Promise<number> {
   // When starting the agent, configure Deno's socket polling before anything else, because that may
   // re-execute the process with the same arguments. `cluster` is an alias of the command `agent`.
   try {
@@ -40,7 +40,7 @@ export function main(hooks: Pick<Io, "onReady"> = {}): Promise<number> {
     );
   }
   hideSecretArguments(Deno.args);
-  return run(Deno.args, { ...denoIo(), ...hooks });
+  return run(Deno.args, denoIo());
 }
 
 /** Runs a command line. Returns the exit code, and throws only for programming errors. */

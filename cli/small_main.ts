@@ -14,16 +14,9 @@ export function smallMain(groups: readonly CommandGroup[]): SmallMain {
   return (settingNames) => {
     hideSecretArguments(Deno.args);
     return runCommandLine(Deno.args, {
-      io: { ...denoIo(), startTimer },
+      io: denoIo(),
       declare: (io, finish) => programWith(groupOf(Deno.args, groups)!, io, finish),
       settingNames: () => Promise.resolve(new Set(settingNames)),
     });
   };
-}
-
-/** Deno implements `setTimeout` with Node's modules, which it compiles at every start. This timer needs none. */
-function startTimer(ms: number, action: () => void): () => void {
-  const expired = AbortSignal.timeout(Math.ceil(ms));
-  expired.addEventListener("abort", action);
-  return () => expired.removeEventListener("abort", action);
 }

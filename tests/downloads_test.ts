@@ -149,3 +149,10 @@ Deno.test("a Mac is told that it needs Linux, and how to get one", async () => {
   assert.equal(code, 1);
   assert.match(err, /on Linux, and this is Darwin\. Use a server or a virtual machine/);
 });
+
+Deno.test("a compiled executable loads no cached code, which Deno would take from a directory of all users", () => {
+  const compilations = Deno.readTextFileSync(`${ROOT}tools/build.sh`).match(
+    / deno compile .*"\$\{flags\[@\]\}".*/g,
+  )!;
+  assert.deepEqual(compilations.filter((line) => !line.includes(" --no-code-cache ")), []);
+});

@@ -383,10 +383,17 @@ Deno.test("HTTP/2 sessions are safe: no file imports node:http2 directly", () =>
   assert.deepEqual(direct.map(({ path }) => path), ["runtime/deno/http2.ts"]);
 });
 
+Deno.test("code imports Node's EventEmitter as the default export, for which the build has no substitute", () => {
+  const named = code.filter(({ text }) =>
+    /^import (?!type )[^;]*\{[^}]*\bEventEmitter\b[^;]*"node:events"/m.test(text)
+  );
+  assert.deepEqual(named.map(({ path }) => path), []);
+});
+
 Deno.test("code waits with sleep and AbortScope, which follow a fake clock", () => {
-  // cli/small_main.ts runs only in the built program, which has no fake clock.
+  // light_timers.ts runs only in the built program, which has no fake clock.
   const wrong = code.filter(({ path, text }) =>
-    !path.startsWith("agent/api/dashboard/") && path !== "cli/small_main.ts" &&
+    !path.startsWith("agent/api/dashboard/") && path !== "runtime/deno/light_timers.ts" &&
     /"node:timers|AbortSignal\.timeout/.test(withoutComments(text))
   );
   assert.deepEqual(wrong.map(({ path }) => path), []);

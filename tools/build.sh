@@ -64,12 +64,10 @@ bundle() {
   mkdir "$dir"
   {
     bundle_code cli/bundle_main.ts >"$dir/main.js" &&
-      bundle_code cli/bundle_script.ts >"$dir/script.js" &&
       bundle_code agent/proxy/process/main.ts >"$dir/proxy.js" &&
       bundle_code agent/proxy/workers/worker.ts >"$dir/proxy_worker.js" &&
-      bundle_script cli/mod.ts >"$dir/agent.script" &&
-      is_command=yes bundle_script cli/mod.ts --external ../../../agent/agent.ts >"$dir/commands.script" &&
-      bundle_small_programs &&
+      { printf 'export default ' && bundle_script cli/mod.ts; } >"$dir/agent.js" &&
+      bundle_commands &&
       deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.js" agent/api/dashboard/mod.tsx &&
       deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.emulator.js" agent/api/dashboard/emulator.ts
   } >"$work/log" 2>&1 || {
@@ -79,29 +77,28 @@ bundle() {
   cp agent/api/dashboard/dashboard.{html,css,svg} "$dir"
 }
 
-# Writes the programs of cli/small_programs.ts. Each gets a substitute for its text decoder, and from the large program the keys
-# that a configuration file may contain.
-bundle_small_programs() {
+# Writes the programs of commands: those of cli/small_programs.ts, and the large one. Each gets a substitute for its text decoder,
+# and the keys that a configuration file may contain.
+bundle_commands() {
   local name decoder settings
-  describe bundled
   decoder=$(platform_of_bundle=browser bundle_script runtime/deno/light_decoder.ts) || return
-  settings=$(cd "$dir" && echo 'import { settingNames } from "./script.js"; console.log(JSON.stringify([...await settingNames()]));' |
-    deno run --allow-all --no-config --no-lock -) || return
-  for name in everyday simple; do
+  settings=$(deno eval --frozen 'import { settingNames } from "./cli/mod.ts"; console.log(JSON.stringify([...await settingNames()]));') || return
+  for name in everyday simple commands; do
     {
       printf 'export const decoder = %s\nexport const settingNames = %s\nexport default ' "$decoder" "$settings" &&
-        is_command=yes bundle_script "cli/$name.ts" --external @exodus/bytes/encoding-lite.js
+        is_command=yes bundle_script "cli/${name/commands/mod}.ts" --external @exodus/bytes/encoding-lite.js --external ../../../agent/agent.ts
     } >"$dir/$name.js" || return
   done
 }
 
-# Prints a program as a function with the parameters of a CommonJS module. Its caller can then load Node's modules lazily.
+# Prints a program as a function with the parameters of a CommonJS module. Its caller can then load Node's modules lazily, and
+# substitute the timers; see runtime/deno/lazy_modules.ts.
 bundle_script() {
-  printf '(function (require, exports, module) {' && bundle_code --format cjs "$@" && printf '})\n'
+  printf '(function (require, exports, module, { setTimeout, clearTimeout } = globalThis) {' && bundle_code --format cjs "$@" && printf '})\n'
 }
 
 # Prints a bundle without comments, and without the paths of its modules, which depend on the places of the checkout and of Deno's cache.
-# Its syntax is not minified: the esbuild 0.25.5 in Deno 2.9.6 then removes the disposal of some `using` variables. 0.28.1 does not.
+# Its syntax is not minified: the esbuild 0.25.5 in Deno 2.9.11 then removes the disposal of some `using` variables. 0.28.1 does not.
 # With `is_command`, the bundle has its protobuf descriptors decoded, so that it starts sooner.
 bundle_code() {
   deno bundle --frozen --quiet --platform "${platform_of_bundle:-deno}" -o "$work/code.js" "$@" >&2 &&
@@ -129,13 +126,14 @@ require_base_runtime() {
 }
 
 # Fails, with the reason in the log, unless the result passes its self-test. That for another machine must be tested there.
+# With a code cache, the executable would run code from a file in /tmp without checking its owner, also as root.
 compile() {
   local include=() file
   describe compiled
   for file in "$dir"/*; do
     [ "$file" = "$dir/main.js" ] || include+=(--include "$file")
   done
-  timeout "$COMPILE_TIMEOUT_SECONDS" deno compile --quiet --no-check --target "$target" "${flags[@]}" "${include[@]}" \
+  timeout "$COMPILE_TIMEOUT_SECONDS" deno compile --quiet --no-check --no-code-cache --target "$target" "${flags[@]}" "${include[@]}" \
     -o "$work/hypercore" "$dir/main.js" || return 1
   [ "$platform" != "$OWN_PLATFORM" ] || timeout "$SELF_TEST_TIMEOUT_SECONDS" tools/self-test.sh "$work/hypercore"
 } >"$work/log" 2>&1
@@ -187,7 +185,6 @@ bundle
 if [ "$mode" = bundle ]; then
   describe bundled
   mkdir -p -- "$out"
-  rm -f -- "$out"/*.code # compiled from the previous bundle
   mv -f -- "$dir"/* "$out"
   exit
 fi

@@ -142,28 +142,35 @@ is_unpacked "$dir" || unpack
 [ "${1:-}" != install ] || check_payload
 [ -x "$dir/hypercore" ] || fail "cannot run from the cache $cache: it is mounted noexec; $hint"
 
-export HYPERCORE_EXECUTABLE="$0" DENO_DIR="$dir/deno" DENO_NO_UPDATE_CHECK=1
+export HYPERCORE_EXECUTABLE="$0" DENO_NO_UPDATE_CHECK=1
 flags='@FLAGS@'
-# Deno caches only the functions that V8 compiles while it loads a module. The small programs (cli/small_programs.ts) are therefore
-# compiled completely. They usually exit too soon to gain from V8's baseline compiler. Each has its own cache.
-small=
+# Each set of V8's flags needs its own cache of compiled code. The small programs are those of cli/small_programs.ts.
+program=commands
 case ${1:-} in
-  list | ps | logs | exec) small=everyday ;;
-  attach | cp | extend | inspect | port-forward | stats | events) small=simple ;;
-  audit | certificates | token | context | login | logout | secret | settings | webhook) small=simple ;;
+  agent | cluster) program=agent ;;
+  up | deploy) program=deploy ;;
+  list | ps | logs | exec) program=everyday ;;
+  attach | cp | extend | inspect | port-forward | stats | events) program=simple ;;
+  audit | certificates | token | context | login | logout | secret | settings | webhook) program=simple ;;
 esac
 case "${1:-} ${2:-}" in
-  "node list" | "node ls" | "image list" | "image ls") small=simple ;;
-  "volume create" | "volume inspect" | "volume list" | "volume ls") small=simple ;;
+  "node list" | "node ls" | "image list" | "image ls") program=simple ;;
+  "volume create" | "volume inspect" | "volume list" | "volume ls") program=simple ;;
 esac
-[ -z "$small" ] || flags=$flags,--no-lazy,--no-sparkplug DENO_DIR=$dir/deno-$small
-# A deploy can read thousands of files, so V8 should optimize its code sooner than the agent's. Other flags need another cache.
-case ${1:-} in up | deploy) flags=$flags,--invocation-count-for-maglev=2000 DENO_DIR=$dir/deno-deploy ;; esac
+export DENO_DIR="$dir/deno-$program"
+# Commands usually exit too soon to gain from V8's baseline compiler. Deno caches only the functions that V8 compiles while it loads
+# a module, so a program that calls many of its functions is compiled completely. A deploy can read thousands of files, so V8 should
+# optimize its code sooner than the agent's.
+case $program in
+  # Otherwise the agent sets this itself and starts again; see runtime/deno/socket_polling.ts.
+  agent) export DENO_TOKIO_EVENT_INTERVAL=1 ;;
+  commands) flags=$flags,--no-sparkplug ;;
+  deploy) flags=$flags,--no-sparkplug,--no-lazy,--invocation-count-for-maglev=2000 ;;
+  *) flags=$flags,--no-sparkplug,--no-lazy ;;
+esac
 # Deno's caches need disk space. With fewer than 1,000 free blocks, or without inodes, it keeps them in memory, which is slower.
 room=$(LC_ALL=C exec stat -f -c '%a %d %c' -- "$dir")
 case $room in ?\ * | ??\ * | ???\ * | *\ ?\ ??*) DENO_DIR=/dev/null ;; esac
-# Otherwise the agent sets this itself and starts again; see runtime/deno/socket_polling.ts.
-case ${1:-} in agent | cluster) export DENO_TOKIO_EVENT_INTERVAL=1 ;; esac
 # Deno does not start in such a directory. The program enters the path anew; see runtime/lib/processes.ts.
 [ -z "$former" ] || { cd /proc/fs && export PWD="$former"; }
 # shellcheck disable=SC2086

@@ -23,7 +23,9 @@ import type { ServerAddress } from "../port_owners.ts";
 /** Interval of the pings during a stream, in milliseconds. The stream fails if a ping is unanswered at the next one. */
 export const PING_INTERVAL_MS = 30_000;
 
-export interface LocalTransportOptions extends Pick<Io, "onConnect" | "startTimer"> {
+export interface LocalTransportOptions extends Pick<Io, "onConnect"> {
+  /** Replaces `setTimeout` in tests. Returns a function that cancels the timer. */
+  startTimer?(ms: number, action: () => void): () => void;
   /** Returns the headers with the API token. It is called for each connection. */
   authorization(): Record<string, string>;
   /** Throws if the server must not get the token. It is called for each connection, before anything is sent. */

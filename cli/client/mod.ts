@@ -134,7 +134,6 @@ function directRoute(options: ClientOptions, io: Io): Route {
       checkServer,
       onWarning,
       onConnect: io.onConnect,
-      startTimer: io.startTimer,
     })
     : undefined;
   const isUnencrypted = !isLocal && url.protocol === "http:";

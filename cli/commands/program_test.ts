@@ -35,7 +35,7 @@ Deno.test("the launcher and the bundle start a small program for all of its comm
   const launcher = Deno.readTextFileSync(new URL("../../tools/launcher.sh", import.meta.url));
   for (const [program, groups] of Object.entries({ everyday: EVERYDAY_GROUPS, simple: SIMPLE_GROUPS })) {
     const names = new Set(groups.flatMap(({ names }) => names));
-    const cases = [...launcher.matchAll(new RegExp(`^ +(.*)\\) small=${program}`, "gm"))];
+    const cases = [...launcher.matchAll(new RegExp(`^ +(.*)\\) program=${program}`, "gm"))];
     assert.deepEqual(new Set(cases.flatMap(([, words]) => words.replaceAll('"', "").split(" | "))), names);
     assert.deepEqual(new Set(SMALL_PROGRAMS[program]), names);
   }

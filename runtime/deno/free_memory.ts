@@ -32,7 +32,6 @@ export function collectGarbage(): void {
   try {
     runInNewContext("gc")();
   } finally {
-    // Turn `--expose-gc` off again, because V8 ignores a code cache that was created with different flags.
     setFlagsFromString("--no-expose-gc");
   }
 }

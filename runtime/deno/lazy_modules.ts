@@ -1,6 +1,6 @@
 /**
- * Runs bundled programs without loading the Node modules that they import but do not use. Deno compiles such a
- * module from its source at every start. This file can be removed when loading them is cheap.
+ * Runs bundled programs without loading the Node modules that they import but do not use. Each takes long to load,
+ * together with the dozens of modules that it imports. This file can be removed when loading them is cheap.
  *
  * @module
  */
@@ -8,12 +8,35 @@
 import { nodeModule } from "./modules.ts";
 
 /** A bundle in CommonJS format, as tools/build.sh wraps it. */
-export type CommonJsProgram = (require: (id: string) => unknown, exports: object, module: object) => void;
+export type CommonJsProgram = (
+  require: (id: string) => unknown,
+  exports: object,
+  module: object,
+  timers?: object,
+) => void;
 
-/** Runs a bundle and returns its exports. `require` returns the Node modules that the bundle imports. */
-export function runCommonJs<Exports>(program: CommonJsProgram, require: (id: string) => unknown): Exports {
+interface Substitutes {
+  /** `setTimeout` and `clearTimeout`. */
+  timers?: object;
+  /** Loads each package that the bundle leaves out. */
+  packages?: Readonly<Record<string, () => unknown>>;
+}
+
+/** Runs a bundle and returns its exports. `builtIn` returns the Node modules that the bundle imports. */
+export function runCommonJs<Exports>(
+  program: CommonJsProgram,
+  builtIn: (id: string) => unknown,
+  { timers, packages = {} }: Substitutes = {},
+): Exports {
+  const require = (id: string) => {
+    if (id.startsWith("node:")) return builtIn(id);
+    if (Object.hasOwn(packages, id)) return packages[id]();
+    // Libraries test for optional packages by catching this error, as `ws` does for `bufferutil`. Node's `require` would search
+    // the directories above the bundle, and other users may write to those.
+    throw new Error(`Cannot load "${id}": it is not part of the bundle`);
+  };
   const module = { exports: {} };
-  program(require, module.exports, module);
+  program(require, module.exports, module, timers);
   return module.exports as Exports;
 }
 
@@ -30,7 +53,13 @@ export function lazyModule(id: string, substitutes: object = {}): unknown {
     module ??= nodeModule(id)!;
     return Reflect.get(module, name);
   };
-  // Return an object that inherits from the lazy-loading proxy, not the proxy itself. `__toESM` copies a
+  // The result inherits from the lazy-loading proxy, and is not the proxy itself. `__toESM` copies a
   // module's own properties, of which the proxy has none, but it does keep the prototype.
-  return Object.create(new Proxy({}, { get }));
+  // It is a function, because some modules are, such as `node:assert` and the class `node:events`.
+  const call = function (...args: unknown[]) {
+    const real = nodeModule(id) as (...args: unknown[]) => unknown;
+    return new.target ? Reflect.construct(real, args, new.target) : real(...args);
+  };
+  // A bound function has no `prototype` of its own, which would hide that of the module.
+  return Object.setPrototypeOf(call.bind(null), new Proxy({}, { get }));
 }

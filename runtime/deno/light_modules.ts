@@ -1,6 +1,6 @@
 /**
- * Substitutes for the few parts of Node's modules that the small programs use, directly or through
- * libraries. Deno compiles a Node module at every start, together with many others that the module imports.
+ * Substitutes for the few parts of Node's modules that the built programs of commands use at every start, directly or through
+ * libraries. A Node module takes long to load, together with the dozens of others that it imports.
  * This file can be removed when loading them is cheap.
  *
  * @module
@@ -18,14 +18,14 @@ const PLAIN_VARIABLE = /^([A-Z][A-Z0-9_]*)=([\w.,:/@+=-]+)$/;
 const { basename, dirname, join, normalize, relative, resolve } = path;
 const paths = { basename, dirname, join, normalize, relative, resolve };
 /** Like `process.env`, for commander and yaml, which only read single variables. */
-const env = new Proxy({}, {
-  get: (_, name: string) => Deno.env.get(name),
-  has: (_, name: string) => Deno.env.has(name),
-});
+const env = new Proxy(
+  {},
+  { get: (_, name: string) => Deno.env.get(name), has: (_, name: string) => Deno.env.has(name) },
+);
 
 /** The substitutes, by module. */
 const SUBSTITUTES: Readonly<Record<string, object>> = {
-  "node:events": { EventEmitter }, // the base class of commander's `Command`
+  "node:events": { EventEmitter }, // for commander; our code imports Node's class as the default export
   "node:fs": { existsSync },
   "node:path": { ...paths, posix: lazyModule("node:path", paths) },
   "node:util": { parseEnv },

@@ -1,4 +1,5 @@
 import { cString, libc } from "./c_library.ts";
+import { executablePath } from "./executable_path.ts";
 
 /**
  * Environment variable with the number of tasks that Deno's scheduler runs between two polls of the sockets.
@@ -32,7 +33,7 @@ export function pollSocketsEveryTurn(): void {
 
 /** Replaces the process with the same command. Throws if that fails. */
 function executeAgain(): never {
-  const program = Deno.execPath();
+  const program = executablePath();
   // Unlike `Deno.args`, /proc/self/cmdline includes Deno's own options.
   const words = Deno.readFileSync("/proc/self/cmdline");
   libc.execv(cString(program), argumentVector(words));

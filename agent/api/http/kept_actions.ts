@@ -1,4 +1,4 @@
-import { EventEmitter, once } from "node:events";
+import EventEmitter, { once } from "node:events";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ResponseMessage } from "./local_call.ts";
 

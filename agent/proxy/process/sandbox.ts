@@ -1,6 +1,7 @@
 import { createHash } from "node:crypto";
 import { fileURLToPath } from "node:url";
 import { libc } from "../../../runtime/deno/c_library.ts";
+import { executablePath } from "../../../runtime/deno/executable_path.ts";
 import { moduleUrl } from "../../../runtime/deno/modules.ts";
 import { helperEnvironment, runCommand } from "../../../runtime/lib/command.ts";
 import { PROXY_USER } from "../../../runtime/lib/processes.ts";
@@ -71,7 +72,7 @@ export async function proxyProgram(scratchDir: string): Promise<ProxyProgram> {
   const isSource = url.endsWith(".ts");
   const here = fileURLToPath(new URL(".", url));
   const dir = isSource ? scratchDir : here;
-  const hash = createHash("sha256").update([Deno.execPath(), Deno.version.deno, here, ENTER].join());
+  const hash = createHash("sha256").update([executablePath(), Deno.version.deno, here, ENTER].join());
   for (const [script, source] of Object.entries(SCRIPTS)) {
     if (isSource) await bundle(source, { cwd: here, to: `${dir}/${script}` });
     hash.update(Deno.readFileSync(`${dir}/${script}`));

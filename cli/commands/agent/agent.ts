@@ -2,6 +2,7 @@ import { JOIN_TOKEN_VARIABLE } from "../../../agent/cluster/members/join_token.t
 import type { AgentConfig } from "../../../agent/config.ts";
 import { awaitDisk, managedDirectoriesRoot, missingDisk } from "../../../agent/node/data_disk.ts";
 import { checkDataFormat } from "../../../agent/node/data_format.ts";
+import { executablePath } from "../../../runtime/deno/executable_path.ts";
 import { libc } from "../../../runtime/deno/c_library.ts";
 import { trustMachineAuthorities } from "../../../runtime/deno/machine_authorities.ts";
 import { applyProxySettings } from "../../../runtime/deno/proxy_variables.ts";
@@ -90,11 +91,6 @@ export async function agent(address: string | undefined, options: AgentOptions, 
             log.warn("cannot undo an interrupted deployment", { path, error: reasonOf(error) })
           );
         }
-        await io.onReady?.().catch((error) => {
-          log.warn("cannot cache compiled code; the next start will be slower", {
-            error: reasonOf(error),
-          });
-        });
       },
       isService: notifySocket !== undefined,
       async isMachineStopping() {
@@ -153,7 +149,7 @@ export async function guardDirectories({ dataDir }: AgentOptions, io: Io): Promi
     return exitCode.ok;
   }
   const command = unitCommand([
-    io.env("HYPERCORE_EXECUTABLE") ?? Deno.execPath(),
+    io.env("HYPERCORE_EXECUTABLE") ?? executablePath(),
     "agent",
     "--guard-folders",
   ]);

@@ -39,19 +39,22 @@ export function invocation(
 
 /** Names the cache of Deno that a command uses. As in tools/launcher.sh, each program and each set of flags has its own. */
 export function cacheNameOf(args: readonly string[]): string {
-  return smallProgramOf(args) ?? (["up", "deploy"].includes(args[0]) ? "deploy" : "large");
+  if (["agent", "cluster"].includes(args[0])) return "agent";
+  return smallProgramOf(args) ?? (["up", "deploy"].includes(args[0]) ? "deploy" : "commands");
 }
 
 /** Returns the flags with which tools/launcher.sh runs a command of a bundle. */
 function launcherFlags(bundle: string, args: readonly string[]): string[] {
-  const own = flagsIn(bundle);
-  const flags = own ?? FLAGS;
-  if (own === undefined && cacheNameOf(args) === "deploy") {
-    return flags.with(-1, `${flags.at(-1)},--invocation-count-for-maglev=2000`);
-  }
-  const small = smallProgramOf(args);
-  const isSmall = small !== undefined && existsSync(`${bundle}/${small}.js`);
-  return isSmall ? flags.with(-1, `${flags.at(-1)},--no-lazy,--no-sparkplug`) : flags;
+  const flags = flagsIn(bundle) ?? FLAGS, name = cacheNameOf(args);
+  // The bundle of 0.6.0 has a script in the place of `commands.js`, and its launcher has other flags for that.
+  const isScript = !existsSync(`${bundle}/commands.js`);
+  const added: Record<string, string> = {
+    agent: "",
+    commands: isScript ? "" : ",--no-sparkplug",
+    deploy: `${isScript ? "" : ",--no-sparkplug,--no-lazy"},--invocation-count-for-maglev=2000`,
+  };
+  const small = existsSync(`${bundle}/${name}.js`) ? ",--no-sparkplug,--no-lazy" : "";
+  return flags.with(-1, flags.at(-1) + (added[name] ?? small));
 }
 
 /** Returns the flags in a directory's `deno-flags`, if it has that file. It lets the bundle of an earlier build run with its own flags. */

@@ -110,13 +110,12 @@ Deno.test("the build is one self-contained executable", async (t) => {
       await using disk = await TestDisk.create({ sizeBytes: 160 << 20 });
       const cache = join(disk.path, "cache");
       await command("cp", ["-a", join(dir, "b"), cache]);
-      await Deno.remove(join(unpacked(cache), "deno"), { recursive: true });
-      await Deno.mkdir(join(unpacked(cache), "deno"));
-      await Deno.remove(join(unpacked(cache), "version.code"));
+      await Deno.remove(join(unpacked(cache), "deno-commands"), { recursive: true });
+      await Deno.mkdir(join(unpacked(cache), "deno-commands"));
       await disk.fill();
       const { code, err } = await run(["version"], cache);
       assert.deepEqual([code, err], [0, ""]);
-      assert.deepEqual([...Deno.readDirSync(join(unpacked(cache), "deno"))], []);
+      assert.deepEqual([...Deno.readDirSync(join(unpacked(cache), "deno-commands"))], []);
     });
     await t.step("an unwritable cache is reported in one line", async () => {
       const { code, err } = await run(["version"], "/proc/hypercore");
@@ -206,12 +205,11 @@ Deno.test("the build is one self-contained executable", async (t) => {
     await t.step("the process list does not show the token or key of a running command", async () => {
       const key = new Uint8Array(32).toBase64();
       for (
-        const args of [["events", "--token", key], ["list", `--token=${key}`], [
-          "gossip",
-          "keys",
-          "install",
-          key,
-        ]]
+        const args of [
+          ["events", "--token", key],
+          ["list", `--token=${key}`],
+          ["gossip", "keys", "install", key],
+        ]
       ) {
         using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
         await using child = new Deno.Command(hypercore, {
@@ -269,8 +267,8 @@ Deno.test("the build is one self-contained executable", async (t) => {
       const search = [
         "-lE",
         "/(commander|hono)/[0-9]",
-        "agent.script",
-        "commands.script",
+        "agent.js",
+        "commands.js",
         "everyday.js",
         "simple.js",
         "proxy_worker.js",

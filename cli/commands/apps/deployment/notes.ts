@@ -1,4 +1,3 @@
-import { createHash } from "node:crypto";
 import type { Io } from "../../../io.ts";
 import { printable } from "../../../output/mod.ts";
 import { isWarning, MAX_ACTIONS, mergeNotes, type Note } from "../../../output/notes.ts";
@@ -55,7 +54,9 @@ export class NotePrinter {
   async print(given: readonly Note[]): Promise<void> {
     const notes = given.filter(({ isForClusters }) => !(isForClusters && this.#options.isOnlyNode));
     this.#all.push(...notes);
-    const shown = this.#options.isVerbose ? notes : this.#select(notes);
+    const shown = this.#options.isVerbose
+      ? notes
+      : this.#select(notes, await Promise.all(notes.map(digestOf)));
     const lines = shown.map(({ kind, text }) => `${isWarning(kind) ? "warning" : "note"}: ${text}\n`);
     if (lines.length > 0) await this.#options.io.err(lines.join(""));
   }
@@ -91,9 +92,8 @@ export class NotePrinter {
    */
   async remember(): Promise<void> {
     const { io, memoryFile } = this.#options;
-    const text = JSON.stringify([
-      ...new Set(this.#all.filter((note) => !this.#deferred.has(note)).map(digestOf)),
-    ]);
+    const seen = this.#all.filter((note) => !this.#deferred.has(note));
+    const text = JSON.stringify([...new Set(await Promise.all(seen.map(digestOf)))]);
     if (memoryFile === undefined || text === this.#before) return;
     try {
       await io.writePrivateFile(memoryFile, text);
@@ -107,8 +107,8 @@ export class NotePrinter {
    * Selects the deployment's notes (hints and warnings for the user) to print without `--verbose`, and puts
    * the warnings last. The omitted notes are only counted.
    */
-  #select(notes: readonly Note[]): Note[] {
-    const due = notes.filter((note) => note.kind === "problem" || !this.#before.includes(digestOf(note)));
+  #select(notes: readonly Note[], digests: readonly string[]): Note[] {
+    const due = notes.filter((note, at) => note.kind === "problem" || !this.#before.includes(digests[at]));
     this.#omitted.answered +=
       mergeNotes(notes.filter((note) => note.kind === "warning" && !due.includes(note))).length;
     const merged = mergeNotes(due.filter(({ kind }) => kind !== "detail"));
@@ -122,7 +122,9 @@ export class NotePrinter {
   }
 }
 
-function digestOf({ text, gist = text }: Note): string {
+/** Hashes without `node:crypto`, which takes long to load. */
+async function digestOf({ text, gist = text }: Note): Promise<string> {
   // Leave out the line and column, which can change while the note's meaning stays the same.
-  return createHash("sha256").update(gist.replace(/:\d+:\d+/, "")).digest("hex");
+  const bytes = new TextEncoder().encode(gist.replace(/:\d+:\d+/, ""));
+  return new Uint8Array(await crypto.subtle.digest("SHA-256", bytes)).toHex();
 }

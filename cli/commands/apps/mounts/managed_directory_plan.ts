@@ -5,7 +5,6 @@
 
 import { existsSync } from "node:fs";
 import { dirname } from "node:path";
-import { isDeepStrictEqual } from "node:util";
 import { create } from "@bufbuild/protobuf";
 import { withDirectoryVolumes } from "../../../../agent/spec/directory_volumes.ts";
 import { commonDirectory } from "../../../../agent/spec/directories.ts";
@@ -94,7 +93,9 @@ export function applyManagedDirectoryPlan(
     service.template = withDirectoryVolumes(service, [...known.folders?.volumes ?? [], ...volumes]).template;
   }
   shareCopies(application.services.map(({ template }) => template));
-  if (volumes.length === 0 && isDeepStrictEqual(excluded, known.folders?.excluded ?? [])) return;
+  if (volumes.length === 0 && JSON.stringify(excluded) === JSON.stringify(known.folders?.excluded ?? [])) {
+    return;
+  }
   application.folders = create(AppFoldersSchema, { volumes, excluded: [...excluded] });
   for (const { path, volume } of folders) {
     application.sources!.copies.push(
