@@ -33,7 +33,9 @@ Deno.test("the built programs of everyday commands load none of Node's modules",
     secrets: { list: () => ({}) },
     workloads: {
       inspect: () => ({ workload: { id: "w1" } }),
-      spawn: () => ({ node: "n1" }),
+      async *spawn() {
+        yield { event: { case: "result", value: { node: "n1" } } };
+      },
       async *exec() {
         yield { response: { case: "exitCode", value: 0 } };
       },
