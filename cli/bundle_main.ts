@@ -30,6 +30,6 @@ const { default: program, decoder, settingNames } = await load(
 );
 const { main } = runCommonJs<{ main: SmallMain }>(program, lightModule, {
   timers: LIGHT_TIMERS,
-  packages: { [DECODER]: () => runCommonJs(decoder, lightModule) },
+  packages: { [DECODER]: () => runCommonJs(decoder, lightModule, { timers: LIGHT_TIMERS }) },
 });
 Deno.exit(await main(settingNames));

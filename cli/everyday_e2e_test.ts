@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { denoArgs } from "../tests/e2e/support/deno_args.ts";
+import { denoArgs, LAUNCHER_ENV } from "../tests/e2e/support/deno_args.ts";
 import { serveFakeApi } from "./testing/fake_api.ts";
 
 /** Makes the program report each of Node's modules that it loads, and each global function that loads some. */
@@ -87,7 +87,8 @@ Deno.test("Deno caches the compiled code of each built program", {
   for (const [command, file] of [["ps", "everyday"], ["spawn", "commands"], ["agent", "agent"]]) {
     const cacheUse = async () => {
       const args = denoArgs([command, "--help"], ["--log-level=debug"]);
-      const { stderr } = await new Deno.Command(Deno.execPath(), { args, env: { DENO_DIR } }).output();
+      const { stderr } = await new Deno.Command(Deno.execPath(), { args, env: { ...LAUNCHER_ENV, DENO_DIR } })
+        .output();
       const lines = new TextDecoder().decode(stderr).split("\n").filter((line) =>
         line.includes(`/${file}.js`)
       );
