@@ -41,7 +41,7 @@ export class Endpoint {
 export function splitHostPort(text: string, defaultPort: number): { host: string; port: number } | undefined {
   const bracketed = /^\[([^\]]+)\](?::(\d{1,5}))?$/.exec(text);
   const plain = bracketed ?? /^([^:]*)(?::(\d{1,5}))?$/.exec(text);
-  const [host, digits] = plain ? [plain[1], plain[2]] : [text, undefined];
+  const [, host = text, digits] = plain ?? [];
   const port = digits === undefined ? defaultPort : Number(digits);
   return host === "" || port > 65_535 ? undefined : { host, port };
 }

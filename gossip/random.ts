@@ -27,9 +27,9 @@ export function seededRandom(seed: number): Random {
  * the system's secure generator.
  */
 export function systemRandom(): Random {
-  const seed = crypto.getRandomValues(new Uint32Array(4));
+  const [a = 0, b = 0, c = 0, d = 0] = crypto.getRandomValues(new Uint32Array(4));
   return {
-    ...xoshiro([seed[0], seed[1], seed[2], seed[3] | 1]),
+    ...xoshiro([a, b, c, d | 1]),
     bytes: (length) => crypto.getRandomValues(new Uint8Array(length)),
   };
 }

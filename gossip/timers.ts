@@ -1,3 +1,5 @@
+import { elementAt } from "../runtime/lib/elements.ts";
+
 /** Handle of a scheduled callback. */
 export interface Timer {
   readonly atMs: number;
@@ -47,7 +49,7 @@ export class TimerHeap {
   /** Deadline of the next timer; undefined if none is set. */
   get nextMs(): number | undefined {
     const entries = this.#entries;
-    while (entries.length > 0 && entries[0].run === undefined) this.#pop();
+    while (entries.length > 0 && entries[0]?.run === undefined) this.#pop();
     return entries.length > 0 ? this.#times[0] : undefined;
   }
 
@@ -68,7 +70,7 @@ export class TimerHeap {
     while (i > 0) {
       const parent = (i - 1) >> 1;
       // `<=` instead of `<`, so that timers with the same deadline run in the order in which they were set.
-      if (times[parent] <= atMs) break;
+      if ((times[parent] ?? Infinity) <= atMs) break;
       this.#move(parent, i);
       i = parent;
     }
@@ -78,12 +80,12 @@ export class TimerHeap {
 
   /** Runs all timers with a deadline up to `nowMs`, including those that the callbacks set. */
   run(nowMs: number): void {
-    while (this.#entries.length > 0 && this.#times[0] <= nowMs) this.#pop()?.();
+    while (this.#entries.length > 0 && (this.#times[0] ?? Infinity) <= nowMs) this.#pop()?.();
   }
 
   /** Removes the earliest timer. Returns its callback, or undefined if the timer was cancelled. */
   #pop(): (() => void) | undefined {
-    const [first] = this.#entries;
+    const first = elementAt(this.#entries, 0);
     const { run } = first;
     if (run === undefined) this.#cancelled--;
     first.run = undefined;
@@ -98,11 +100,11 @@ export class TimerHeap {
     if (++this.#cancelled <= this.#entries.length / 2 + SPARE_CANCELLED) return;
     let kept = 0;
     for (let i = 0; i < this.#entries.length; i++) {
-      if (this.#entries[i].run !== undefined) this.#move(i, kept++);
+      if (this.#entries[i]?.run !== undefined) this.#move(i, kept++);
     }
     this.#times.length = this.#orders.length = this.#entries.length = kept;
     this.#cancelled = 0;
-    for (let i = (kept >> 1) - 1; i >= 0; i--) this.#sink(i, this.#entries[i]);
+    for (let i = (kept >> 1) - 1; i >= 0; i--) this.#sink(i, elementAt(this.#entries, i));
   }
 
   /** Inserts an entry at the free index `i`, and moves it down until the heap order is restored. */
@@ -114,16 +116,19 @@ export class TimerHeap {
     for (;;) {
       let child = 2 * i + 1;
       if (child >= size) break;
-      const other = child + 1;
-      if (
-        other < size &&
-        (times[other] < times[child] || (times[other] === times[child] && orders[other] < orders[child]))
-      ) child = other;
-      if (times[child] > atMs || (times[child] === atMs && orders[child] > order)) break;
+      if (this.#isBefore(child + 1, times[child] ?? Infinity, orders[child] ?? Infinity)) child++;
+      if (!this.#isBefore(child, atMs, order)) break;
       this.#move(child, i);
       i = child;
     }
     this.#place(i, entry);
+  }
+
+  /** Reports whether the heap has a timer at `i` that runs before one with this time and order. */
+  #isBefore(i: number, atMs: number, order: number): boolean {
+    const timeMs = this.#times[i];
+    return timeMs !== undefined &&
+      (timeMs < atMs || (timeMs === atMs && (this.#orders[i] ?? Infinity) < order));
   }
 
   #place(i: number, entry: Entry): void {
@@ -133,8 +138,8 @@ export class TimerHeap {
   }
 
   #move(from: number, to: number): void {
-    this.#times[to] = this.#times[from];
-    this.#orders[to] = this.#orders[from];
-    this.#entries[to] = this.#entries[from];
+    this.#times[to] = this.#times[from] ?? Infinity;
+    this.#orders[to] = this.#orders[from] ?? Infinity;
+    this.#entries[to] = elementAt(this.#entries, from);
   }
 }

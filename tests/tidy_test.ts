@@ -518,11 +518,8 @@ Deno.test("the policy engine has no side effects", () => {
   );
 });
 
-Deno.test("the cores of the agent are synchronous and have no side effects", () => {
-  const cores = code.filter(({ path }) =>
-    /^agent\/(apps(\/\w+)*|cluster|\w+\/(ingress|check|node_lost|records|volumes|moves|placement))\/core\//
-      .test(path)
-  );
+Deno.test("every core/ is synchronous and has no side effects", () => {
+  const cores = code.filter(({ path }) => path.includes("/core/"));
   assert.ok(cores.length > 0);
   const wrong = cores.filter(({ text }) =>
     IMPURE.test(withoutComments(text)) || /\bawait\b/.test(withoutComments(text))

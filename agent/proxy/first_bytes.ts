@@ -1,3 +1,4 @@
+import { byteAt } from "../../runtime/lib/elements.ts";
 import { CR, LF, SPACE, TAB, TOKEN } from "./http1/bytes.ts";
 import { endsWithVersion } from "./http1/head.ts";
 import type { Source } from "./io/source.ts";
@@ -15,11 +16,11 @@ export type FirstBytes = "http" | "tls" | "binary" | "text";
  * one byte must be buffered. Returns `http` as long as HTTP/1.x is possible, and `text` if the first line is not a request line.
  */
 export function classifyFirstBytes({ buffer, start, end }: Source): FirstBytes {
-  const first = buffer[start];
+  const first = byteAt(buffer, start);
   if (first === TLS_HANDSHAKE) return "tls";
   if (TOKEN[first] !== 1 && first !== CR && first !== LF && first !== SPACE) return "binary";
   for (let at = start; at < Math.min(end, start + BINARY_PREFIX_BYTES); at++) {
-    const code = buffer[at];
+    const code = byteAt(buffer, at);
     if (code < SPACE && code !== CR && code !== LF && code !== TAB) return "binary";
   }
   const lineEnd = buffer.indexOf(LF, start);

@@ -13,11 +13,11 @@ import {
   putFrameHeader,
   readFrame,
   readSettings,
-  readUint32,
   Setting,
 } from "../../agent/proxy/http2/frames.ts";
 import { encodeFields, type HeaderField, HpackDecoder } from "../../agent/proxy/http2/hpack.ts";
 import { SpentBuffers } from "../../runtime/deno/spent_buffers.ts";
+import { uint32At } from "../../runtime/lib/elements.ts";
 import { writeAll } from "../../runtime/lib/streams.ts";
 
 /** Id of the connection's only stream. */
@@ -188,7 +188,7 @@ export class Http2Exchange {
       case FrameType.Continuation:
         return this.#collect(frame);
       case FrameType.WindowUpdate:
-        this.#windows[stream === 0 ? "connection" : "stream"] += readUint32(payload, 0);
+        this.#windows[stream === 0 ? "connection" : "stream"] += uint32At(payload, 0);
         return;
       case FrameType.Settings:
         return isAck ? undefined : this.#applySettings(payload);

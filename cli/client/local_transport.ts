@@ -8,11 +8,12 @@ import {
 } from "@bufbuild/protobuf";
 import { Code, ConnectError, type Transport } from "@connectrpc/connect";
 import { codeFromHttpStatus, findTrailerError } from "@connectrpc/connect/protocol-grpc";
-import { readUint32 } from "../../agent/proxy/http2/frames.ts";
+import {} from "../../agent/proxy/http2/frames.ts";
 import type { HeaderField } from "../../agent/proxy/http2/hpack.ts";
 import { envelopePrefix, PREFIX_BYTES } from "../../agent/rpc/envelope_prefix.ts";
 import { messageParts } from "../../agent/rpc/message_parts.ts";
 import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";
+import { uint32At } from "../../runtime/lib/elements.ts";
 import { bareHost } from "../../runtime/lib/hosts.ts";
 import { concatBytes } from "../../runtime/lib/streams.ts";
 import { connectTcp } from "../../runtime/lib/tcp.ts";
@@ -183,7 +184,7 @@ class MessageSplitter {
     const messages: Uint8Array[] = [];
     let rest = concatBytes(this.#pieces);
     for (;;) {
-      this.#neededBytes = PREFIX_BYTES + (rest.length < PREFIX_BYTES ? 0 : readUint32(rest, 1));
+      this.#neededBytes = PREFIX_BYTES + (rest.length < PREFIX_BYTES ? 0 : uint32At(rest, 1));
       if (rest.length < this.#neededBytes) break;
       messages.push(rest.subarray(PREFIX_BYTES, this.#neededBytes));
       rest = rest.subarray(this.#neededBytes);

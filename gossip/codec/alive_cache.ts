@@ -118,7 +118,7 @@ export class AliveCache {
     }
     const out = this.#block.subarray(this.#blockUsed, this.#blockUsed + length);
     this.#blockUsed += length;
-    for (let i = 0, at = start; i < length; i++, at++) out[i] = bytes[at];
+    for (let i = 0, at = start; i < length; i++, at++) out[i] = bytes[at] ?? 0;
     return out;
   }
 

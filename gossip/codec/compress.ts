@@ -1,3 +1,4 @@
+import { byteAt } from "../../runtime/lib/elements.ts";
 import { DecodeError } from "./error.ts";
 import { LIMITS } from "./limits.ts";
 import { MsgpackReader } from "./msgpack_reader.ts";
@@ -68,13 +69,13 @@ export class LzwEncoder {
     this.#reset();
     this.#emit(CLEAR);
     if (input.length > 0) {
-      let prefix = input[0];
+      let prefix = byteAt(input, 0);
       for (let i = 1; i < input.length; i++) {
-        const key = (prefix << 8) | input[i];
+        const key = (prefix << 8) | byteAt(input, i);
         let slot = this.#slot(key);
         while (this.#keys[slot] !== -1 && this.#keys[slot] !== key) slot = (slot + 1) & (HASH_SLOTS - 1);
         if (this.#keys[slot] === key) {
-          prefix = this.#codes[slot];
+          prefix = this.#codes[slot] ?? 0;
           continue;
         }
         this.#emit(prefix);
@@ -82,7 +83,7 @@ export class LzwEncoder {
           this.#keys[slot] = key;
           this.#codes[slot] = this.#high;
         }
-        prefix = input[i];
+        prefix = byteAt(input, i);
       }
       this.#emit(prefix);
       this.#advance();
@@ -154,7 +155,7 @@ export class LzwDecoder {
     for (;;) {
       while (bitCount < width) {
         if (at >= input.length) throw new DecodeError("LZW data", "the end code is missing");
-        bits |= input[at++] << bitCount;
+        bits |= byteAt(input, at++) << bitCount;
         bitCount += 8;
       }
       const code = bits & ((1 << width) - 1);
@@ -178,8 +179,8 @@ export class LzwDecoder {
         current = last;
       }
       while (current >= CLEAR) {
-        stack[depth++] = suffix[current];
-        current = prefix[current];
+        stack[depth++] = suffix[current] ?? 0;
+        current = prefix[current] ?? 0;
       }
       stack[depth++] = current;
       first = current;
@@ -189,7 +190,7 @@ export class LzwDecoder {
         grown.set(out.subarray(0, length));
         out = grown;
       }
-      while (depth > 0) out[length++] = stack[--depth];
+      while (depth > 0) out[length++] = stack[--depth] ?? 0;
       if (last !== -1 && high <= MAX_CODE) {
         suffix[high] = first;
         prefix[high] = last;

@@ -5,6 +5,7 @@ import {
   type KeyObject,
   timingSafeEqual,
 } from "node:crypto";
+import { byteAt, elementAt } from "../../runtime/lib/elements.ts";
 import { concatBytes } from "../../runtime/lib/streams.ts";
 import { equalBytes, NO_BYTES } from "./text.ts";
 
@@ -57,7 +58,7 @@ export class Keyring {
 
   /** Key with which messages are encrypted. */
   get primary(): Uint8Array {
-    return this.#entries[0].raw;
+    return elementAt(this.#entries, 0).raw;
   }
 
   has(key: Uint8Array): boolean {
@@ -102,7 +103,7 @@ export class Keyring {
   ): Uint8Array {
     const { key } = options;
     const isWanted = (candidate: Entry) => key !== undefined && equalBytes(candidate.raw, key);
-    const entry = this.#entries.find(isWanted) ?? this.#entries[0];
+    const entry = this.#entries.find(isWanted) ?? elementAt(this.#entries, 0);
     if (entry.cipher instanceof Gcm192) {
       const { body, tag } = entry.cipher.seal(plaintext, options);
       return concatBytes([VERSION_1, options.nonce, body, tag]);
@@ -117,7 +118,7 @@ export class Keyring {
   /** Decrypts a message with any key of the ring. Returns undefined if no key matches or the message is malformed. */
   open(sealed: Uint8Array, options: { aad?: Uint8Array } = {}): Opened | undefined {
     const version = sealed[0];
-    if (version > 1) return undefined;
+    if (version === undefined || version > 1) return undefined;
     if (sealed.length < (version === 1 ? ENCRYPTION_OVERHEAD : ENCRYPTION_OVERHEAD + BLOCK_BYTES)) {
       return undefined;
     }
@@ -239,7 +240,9 @@ export class Gcm192 {
     view.setUint32(12, body.length * 8);
     this.#absorb(y, lengths);
     const tag = new Uint8Array(BLOCK_BYTES);
-    for (let i = 0; i < BLOCK_BYTES; i++) tag[i] = (y[i >> 2] >>> (24 - 8 * (i & 3))) ^ mask[i];
+    for (let i = 0; i < BLOCK_BYTES; i++) {
+      tag[i] = ((y[i >> 2] ?? 0) >>> (24 - 8 * (i & 3))) ^ byteAt(mask, i);
+    }
     return tag;
   }
 
@@ -247,7 +250,9 @@ export class Gcm192 {
   #absorb(y: Uint32Array, bytes: Uint8Array): void {
     for (let at = 0; at < bytes.length; at += BLOCK_BYTES) {
       const end = Math.min(bytes.length, at + BLOCK_BYTES);
-      for (let i = at; i < end; i++) y[(i - at) >> 2] ^= bytes[i] << (24 - 8 * ((i - at) & 3));
+      for (let i = 0; i < end - at; i++) {
+        y[i >> 2] = (y[i >> 2] ?? 0) ^ byteAt(bytes, at + i) << (24 - 8 * (i & 3));
+      }
       this.#multiply(y);
     }
   }
@@ -260,7 +265,7 @@ export class Gcm192 {
     let z2 = 0;
     let z3 = 0;
     for (let bit = 0; bit < 128; bit++) {
-      const take = -((y[bit >> 5] >>> (31 - (bit & 31))) & 1);
+      const take = -(((y[bit >> 5] ?? 0) >>> (31 - (bit & 31))) & 1);
       z0 ^= v0 & take;
       z1 ^= v1 & take;
       z2 ^= v2 & take;

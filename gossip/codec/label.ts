@@ -20,7 +20,8 @@ export function encodeLabelHeader(label: string): Uint8Array {
  */
 export function labelHeaderLength(bytes: Uint8Array): number | undefined {
   if (bytes[0] !== MessageType.hasLabel) return 0;
-  if (bytes.length < 2) return undefined;
-  if (bytes[1] === 0) throw new DecodeError("label", "it is empty");
-  return bytes.length < 2 + bytes[1] ? undefined : 2 + bytes[1];
+  const length = bytes[1];
+  if (length === undefined) return undefined;
+  if (length === 0) throw new DecodeError("label", "it is empty");
+  return bytes.length < 2 + length ? undefined : 2 + length;
 }

@@ -1,3 +1,4 @@
+import { byteAt } from "../../runtime/lib/elements.ts";
 import { DecodeError } from "./error.ts";
 import { LIMITS } from "./limits.ts";
 import { fromUtf8, NO_BYTES, sameBytes } from "./text.ts";
@@ -49,7 +50,7 @@ export class MsgpackReader {
   /** Reads one raw byte. */
   byte(): number {
     this.#need(1);
-    return this.bytes[this.at++];
+    return byteAt(this.bytes, this.at++);
   }
 
   /** Reads a map header and returns its number of entries; nil is an empty map. */
@@ -69,7 +70,7 @@ export class MsgpackReader {
   fields(readers: Readonly<Record<string, () => void>>, entries = this.map()): void {
     for (; entries > 0; entries--) {
       const name = this.string();
-      if (Object.hasOwn(readers, name)) readers[name]();
+      if (Object.hasOwn(readers, name)) readers[name]?.();
       else this.skip();
     }
   }
@@ -154,7 +155,7 @@ export class MsgpackReader {
     const tag = this.byte();
     if (tag < 0x80) return tag;
     if (tag >= 0xe0) return tag - 0x100;
-    const width = NUMBER_WIDTH[tag];
+    const width = NUMBER_WIDTH[tag] ?? 0;
     if (width === 0) {
       if (tag === 0xc0) return 0;
       throw new DecodeError("number", `byte 0x${tag.toString(16)} begins a value of another type`);
@@ -168,7 +169,7 @@ export class MsgpackReader {
       case 0xcb:
         return this.#view.getFloat64(at);
       case 0xcc:
-        return this.bytes[at];
+        return byteAt(this.bytes, at);
       case 0xcd:
         return this.#view.getUint16(at);
       case 0xce:
@@ -198,7 +199,7 @@ export class MsgpackReader {
       if (tag <= 0x8f) values += 2 * (tag & 0x0f);
       else if (tag <= 0x9f) values += tag & 0x0f;
       else if (tag <= 0xbf) this.#advance(tag & 0x1f);
-      else if (tag >= 0xca && tag <= 0xd3) this.#advance(NUMBER_WIDTH[tag]);
+      else if (tag >= 0xca && tag <= 0xd3) this.#advance(NUMBER_WIDTH[tag] ?? 0);
       else if (tag === 0xde) values += 2 * this.#uint16();
       else if (tag === 0xdf) values += 2 * this.#count(this.#uint32(), 2);
       else if (tag === 0xdc) values += this.#uint16();
@@ -232,7 +233,7 @@ export class MsgpackReader {
   #short(start: number, length: number): string {
     const bytes = this.bytes;
     let hash = length;
-    for (let i = start; i < start + length; i++) hash = (Math.imul(hash, 31) + bytes[i]) | 0;
+    for (let i = start; i < start + length; i++) hash = (Math.imul(hash, 31) + (bytes[i] ?? 0)) | 0;
     const known = FIELDS.get(hash);
     if (known !== undefined && sameAscii(known, bytes, start, length)) return known;
     if (this.#strings === undefined) return this.#text(start, length);
@@ -261,7 +262,7 @@ export class MsgpackReader {
 
   #peek(): number {
     this.#need(1);
-    return this.bytes[this.at];
+    return byteAt(this.bytes, this.at);
   }
 
   #uint16(): number {

@@ -1,4 +1,5 @@
 import { crc32 } from "node:zlib";
+import { byteAt, elementAt, uint16At, uint32At } from "../../runtime/lib/elements.ts";
 import type { Random } from "../random.ts";
 import type { AliveCache } from "./alive_cache.ts";
 import { Compressor } from "./compress.ts";
@@ -86,7 +87,7 @@ export class PacketCodec {
     }
     let start = 0;
     if (message.length >= CRC_HEAD && message[0] === MessageType.hasCrc) {
-      const stated = ((message[1] << 24) | (message[2] << 16) | (message[3] << 8) | message[4]) >>> 0;
+      const stated = uint32At(message, 1);
       if (crc32(message.subarray(CRC_HEAD)) !== stated) {
         throw new DecodeError("packet", "the checksum is wrong");
       }
@@ -137,7 +138,7 @@ export class PacketCodec {
 }
 
 function join(messages: readonly Uint8Array[]): Uint8Array {
-  if (messages.length === 1) return messages[0];
+  if (messages.length === 1) return elementAt(messages, 0);
   if (messages.length <= MAX_COMPOUND_PARTS) return encodeCompound(messages);
   const compounds: Uint8Array[] = [];
   for (let i = 0; i < messages.length; i += MAX_COMPOUND_PARTS) {
@@ -182,12 +183,12 @@ function decodeCompound(
   visit: (bytes: Uint8Array, start: number, end: number) => void,
 ): number {
   if (end - start < COMPOUND_HEAD) throw new DecodeError("compound", "the input ends inside its header");
-  const count = bytes[start + 1];
+  const count = byteAt(bytes, start + 1);
   let at = start + COMPOUND_HEAD + COMPOUND_PART_OVERHEAD * count;
   if (at > end) throw new DecodeError("compound", "the input ends inside the lengths");
   for (let i = 0; i < count; i++) {
     const head = start + COMPOUND_HEAD + COMPOUND_PART_OVERHEAD * i;
-    const length = (bytes[head] << 8) | bytes[head + 1];
+    const length = uint16At(bytes, head);
     if (at + length > end) return count - i;
     if (length > 0) visit(bytes, at, at + length);
     at += length;

@@ -1,3 +1,4 @@
+import { uint32At } from "../../runtime/lib/elements.ts";
 import { Compressor } from "./compress.ts";
 import { DecodeError } from "./error.ts";
 import type { Keyring } from "./keyring.ts";
@@ -114,7 +115,7 @@ export class StreamCodec {
       throw new DecodeError("stream", "remote state is encrypted and encryption is not configured");
     }
     if (bytes.length < FRAME_HEAD) return undefined;
-    const length = ((bytes[1] << 24) | (bytes[2] << 16) | (bytes[3] << 8) | bytes[4]) >>> 0;
+    const length = uint32At(bytes, 1);
     if (length > LIMITS.frameBytes) {
       throw new DecodeError(
         "stream",

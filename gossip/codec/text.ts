@@ -33,7 +33,7 @@ export function sameBytes(whole: Uint8Array, bytes: Uint8Array, start: number, e
 /** Returns a fast 32-bit hash of `bytes` from `start` to `end`. Not cryptographic: an attacker can construct collisions. */
 export function hashBytes(bytes: Uint8Array, start: number, end: number): number {
   let hash = end - start;
-  for (let i = start; i < end; i++) hash = (Math.imul(hash, 31) + bytes[i]) | 0;
+  for (let i = start; i < end; i++) hash = (Math.imul(hash, 31) + (bytes[i] ?? 0)) | 0;
   return (hash ^ (hash >>> 15)) >>> 0;
 }
 

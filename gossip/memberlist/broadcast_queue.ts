@@ -1,3 +1,5 @@
+import { elementAt } from "../../runtime/lib/elements.ts";
+
 /** Why a broadcast was removed from the queue of gossip messages. */
 export type BroadcastEnd = "sent" | "replaced" | "dropped";
 
@@ -92,7 +94,7 @@ class Stack {
   /** Removes and returns the oldest broadcast. The stack must not be empty. */
   shift(): Broadcast {
     for (;;) {
-      const first = this.#items[this.#head++];
+      const first = elementAt(this.#items, this.#head++);
       if (this.#head > SPARE_REMOVED && this.#head * 2 > this.#items.length) {
         this.#items = this.#items.slice(this.#head);
         this.#head = 0;
@@ -131,12 +133,12 @@ class Tier {
   /** Removes and returns the longest broadcast of at most `limit` bytes. Tie-breaker: the newest first. */
   pop(limit: number): Broadcast | undefined {
     const at = this.#at(limit + 1) - 1;
-    return at < 0 ? undefined : this.#took(at, this.#stacks[at].pop());
+    return at < 0 ? undefined : this.#took(at, elementAt(this.#stacks, at).pop());
   }
 
   /** Removes and returns the shortest broadcast. Tie-breaker: the oldest first. */
   shift(): Broadcast | undefined {
-    return this.#stacks.length === 0 ? undefined : this.#took(0, this.#stacks[0].shift());
+    return this.#stacks.length === 0 ? undefined : this.#took(0, elementAt(this.#stacks, 0).shift());
   }
 
   /**
@@ -145,7 +147,7 @@ class Tier {
    */
   remove(length: number): void {
     const at = this.#at(length);
-    const stack = this.#stacks[at];
+    const stack = elementAt(this.#stacks, at);
     stack.remove();
     this.size--;
     if (stack.isEmpty) this.#stacks.splice(at, 1);
@@ -153,7 +155,7 @@ class Tier {
 
   #took(at: number, broadcast: Broadcast): Broadcast {
     this.size--;
-    if (this.#stacks[at].isEmpty) this.#stacks.splice(at, 1);
+    if (elementAt(this.#stacks, at).isEmpty) this.#stacks.splice(at, 1);
     return broadcast;
   }
 
@@ -167,7 +169,7 @@ class Tier {
     let high = stacks.length;
     while (low < high) {
       const middle = (low + high) >> 1;
-      if (stacks[middle].length < length) low = middle + 1;
+      if (elementAt(stacks, middle).length < length) low = middle + 1;
       else high = middle;
     }
     return low;
@@ -220,7 +222,7 @@ export class BroadcastQueue {
     let used = 0;
     const tiers = options.freshOnly ? Math.min(1, this.#tiers.length) : this.#tiers.length;
     for (let tier = 0; tier < tiers; tier++) {
-      const entries = this.#tiers[tier];
+      const entries = elementAt(this.#tiers, tier);
       while (entries.size > 0) {
         const broadcast = entries.pop(limit - used - overhead);
         if (broadcast === undefined) break;
@@ -230,7 +232,7 @@ export class BroadcastQueue {
     }
     let ended = 0;
     for (let i = 0; i < picked.length; i++) {
-      const broadcast = picked[i];
+      const broadcast = elementAt(picked, i);
       into.push(broadcast.message);
       broadcast.transmits++;
       if (broadcast.transmits < Math.min(done, broadcast.sends)) this.#insert(broadcast);
@@ -241,7 +243,7 @@ export class BroadcastQueue {
     }
     // Call the `onEnd` callbacks of the finished broadcasts last, because the callbacks may queue more
     // broadcasts.
-    for (let i = 0; i < ended; i++) picked[i].onEnd?.("sent");
+    for (let i = 0; i < ended; i++) elementAt(picked, i).onEnd?.("sent");
     picked.length = 0;
     return used;
   }
@@ -252,7 +254,7 @@ export class BroadcastQueue {
   prune(max: number): number {
     let dropped = 0;
     for (let tier = this.#tiers.length - 1; tier >= 0 && this.#size > max; tier--) {
-      const entries = this.#tiers[tier];
+      const entries = elementAt(this.#tiers, tier);
       while (this.#size > max) {
         const broadcast = entries.shift();
         if (broadcast === undefined) break;
@@ -266,12 +268,12 @@ export class BroadcastQueue {
 
   #insert(broadcast: Broadcast): void {
     while (this.#tiers.length <= broadcast.transmits) this.#tiers.push(new Tier());
-    this.#tiers[broadcast.transmits].push(broadcast);
+    elementAt(this.#tiers, broadcast.transmits).push(broadcast);
   }
 
   #replace(broadcast: Broadcast): void {
     this.#retire(broadcast);
-    this.#tiers[broadcast.transmits].remove(broadcast.message.length);
+    elementAt(this.#tiers, broadcast.transmits).remove(broadcast.message.length);
     broadcast.onEnd?.("replaced");
   }
 

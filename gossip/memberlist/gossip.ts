@@ -1,3 +1,4 @@
+import { elementAt } from "../../runtime/lib/elements.ts";
 import { NodeState } from "../codec/types.ts";
 import type { Endpoint } from "../endpoint.ts";
 import type { Timer } from "../timers.ts";
@@ -122,7 +123,7 @@ export class Gossiper {
     // that some nodes get several. Otherwise the queue would drain too slowly.
     const packets = fanout > config.gossipNodes ? fanout : nodes.length;
     for (let i = 0; i < packets; i++) {
-      const node = nodes[i % nodes.length];
+      const node = elementAt(nodes, i % nodes.length);
       const messages: Uint8Array[] = [];
       this.#pick({ overhead: PART_OVERHEAD, limit: this.#budget() }, messages);
       if (messages.length === 0) return;

@@ -1,3 +1,4 @@
+import { byteAt } from "../../runtime/lib/elements.ts";
 import { AliveCache, type AliveRecord } from "../codec/alive_cache.ts";
 import { DecodeError } from "../codec/error.ts";
 import { decodeAccusation, encodePing } from "../codec/messages.ts";
@@ -339,9 +340,10 @@ export class Memberlist {
     this.#ctx.left = true;
     this.#prober.stop();
     const alone = !this.nodes().some((node) => node !== self && !node.gone);
-    this.#membership.dead({ incarnation: self.incarnation, node: self.name, from: self.name }, {
-      onSent: alone ? undefined : done,
-    });
+    this.#membership.dead(
+      { incarnation: self.incarnation, node: self.name, from: self.name },
+      { onSent: alone ? undefined : done },
+    );
     if (alone) done();
   }
 
@@ -395,10 +397,10 @@ function versionConflict(remote: readonly PushPullNode[], local: readonly Node[]
   const range = { maxPMin: 0, minPMax: 255, maxDMin: 0, minDMax: 255 };
   const widen = (vsn: Uint8Array) => {
     if (vsn.length < 6) return;
-    range.maxPMin = Math.max(range.maxPMin, vsn[0]);
-    range.minPMax = Math.min(range.minPMax, vsn[1]);
-    range.maxDMin = Math.max(range.maxDMin, vsn[3]);
-    range.minDMax = Math.min(range.minDMax, vsn[4]);
+    range.maxPMin = Math.max(range.maxPMin, byteAt(vsn, 0));
+    range.minPMax = Math.min(range.minPMax, byteAt(vsn, 1));
+    range.maxDMin = Math.max(range.maxDMin, byteAt(vsn, 3));
+    range.minDMax = Math.min(range.minDMax, byteAt(vsn, 4));
   };
   // The previous node's protocol versions (`vsn`). Most nodes share the same array object, so a node is
   // skipped if its array is the one that was just checked.

@@ -1,3 +1,4 @@
+import { byteAt } from "../../runtime/lib/elements.ts";
 import { AliveRecord } from "../codec/alive_cache.ts";
 import { encodeDead, encodeSuspect } from "../codec/messages.ts";
 import { equalBytes } from "../codec/text.ts";
@@ -155,7 +156,7 @@ export class MergeRules {
     if (aliveRecord.node === config.name && left) return;
     const { vsn } = aliveRecord;
     if (vsn.length > 0 && vsn.length !== 6) return;
-    if (vsn.length >= 3 && (vsn[0] === 0 || vsn[1] === 0 || vsn[0] > vsn[1])) return;
+    if (vsn.length >= 3 && (vsn[0] === 0 || vsn[1] === 0 || byteAt(vsn, 0) > byteAt(vsn, 1))) return;
     if (!this.#believes(aliveRecord.incarnation, { known: node?.incarnation ?? 0, own: true })) return;
     let updates = options.moved ?? false;
     if (node === undefined) {

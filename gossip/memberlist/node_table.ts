@@ -1,3 +1,4 @@
+import { elementAt, swap } from "../../runtime/lib/elements.ts";
 import type { Random } from "../random.ts";
 import type { Node } from "./node.ts";
 
@@ -33,7 +34,7 @@ export class NodeTable {
 
   /** Returns the node at a position of the probe order. */
   at(index: number): Node {
-    return this.#list[index];
+    return elementAt(this.#list, index);
   }
 
   values(): readonly Node[] {
@@ -81,12 +82,9 @@ export class NodeTable {
       if (!isWanted(node)) this.#byName.delete(node.name);
     }
     for (let i = kept.length - 1; i > 0; i--) {
-      const j = this.#random.int(i + 1);
-      const node = kept[i];
-      kept[i] = kept[j];
-      kept[j] = node;
+      swap(kept, i, this.#random.int(i + 1));
     }
-    for (let i = 0; i < kept.length; i++) kept[i].index = i;
+    kept.forEach((node, index) => node.index = index);
     this.#list = kept;
   }
 
@@ -97,14 +95,13 @@ export class NodeTable {
     if (list.length <= 3 * count) {
       const eligible = list.filter(isEligible);
       for (let i = 0; i < count && i < eligible.length; i++) {
-        const j = i + this.#random.int(eligible.length - i);
-        [eligible[i], eligible[j]] = [eligible[j], eligible[i]];
-        picked.push(eligible[i]);
+        swap(eligible, i, i + this.#random.int(eligible.length - i));
+        picked.push(elementAt(eligible, i));
       }
       return picked;
     }
     for (let tries = 0; tries < 3 * list.length && picked.length < count; tries++) {
-      const node = list[this.#random.int(list.length)];
+      const node = elementAt(list, this.#random.int(list.length));
       if (!picked.includes(node) && isEligible(node)) picked.push(node);
     }
     return picked;

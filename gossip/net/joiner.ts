@@ -1,5 +1,6 @@
 import { untilAborted } from "../../runtime/lib/async.ts";
 import { backoffMs } from "../../runtime/lib/backoff.ts";
+import { elementAt } from "../../runtime/lib/elements.ts";
 import { retry } from "../../runtime/lib/retry.ts";
 import type { Endpoint } from "../endpoint.ts";
 import type { Log } from "../../runtime/lib/log.ts";
@@ -68,7 +69,7 @@ export class Joiner {
     const worker = async () => {
       while (next < endpoints.length) {
         options.signal?.throwIfAborted();
-        const endpoint = endpoints[next++];
+        const endpoint = elementAt(endpoints, next++);
         const error = await this.#options.contact(endpoint, options);
         if (error === undefined) joined++;
         else reasons.push(`${endpoint}: ${error}`);

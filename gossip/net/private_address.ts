@@ -1,3 +1,4 @@
+import { elementAt } from "../../runtime/lib/elements.ts";
 import { formatAddress } from "../../runtime/lib/ip_address.ts";
 
 /** An interface address as returned by `Deno.networkInterfaces`. */
@@ -43,8 +44,8 @@ export function machineAddresses(): (InterfaceAddress & { cidr: string })[] {
 export function transientAddresses(table: string): Set<string> {
   const rows = table.split("\n").map((line) => line.split(/\s+/));
   return new Set(
-    rows.filter((row) => (parseInt(row[4], 16) & TRANSIENT_FLAGS) !== 0)
-      .map(([hex]) => formatAddress(Uint8Array.fromHex(hex))),
+    rows.filter((row) => (parseInt(row[4] ?? "", 16) & TRANSIENT_FLAGS) !== 0)
+      .map(([hex = ""]) => formatAddress(Uint8Array.fromHex(hex))),
   );
 }
 
@@ -64,7 +65,7 @@ export function defaultIpv6Interface(routes: string): string | undefined {
   const defaults = routes.split("\n").map((line) => line.split(/\s+/))
     // Skip the loopback interface, under which the kernel lists reject routes.
     .filter((row) => row[IPV6_COLUMN.prefix] === "00" && row[IPV6_COLUMN.name] !== LOOPBACK);
-  const metricOf = (row: string[]) => parseInt(row[IPV6_COLUMN.metric], 16);
+  const metricOf = (row: string[]) => parseInt(row[IPV6_COLUMN.metric] ?? "", 16);
   return defaults.toSorted((a, b) => metricOf(a) - metricOf(b)).at(0)?.[IPV6_COLUMN.name];
 }
 
@@ -74,10 +75,10 @@ export function defaultInterface(routes: string): string | undefined {
   for (const line of routes.split("\n").slice(1)) {
     const columns = line.trim().split(/\s+/);
     const isDefault = columns[COLUMN.destination] === "00000000" &&
-      (parseInt(columns[COLUMN.flags], 16) & FLAG_UP) !== 0;
+      (parseInt(columns[COLUMN.flags] ?? "", 16) & FLAG_UP) !== 0;
     const metric = Number(columns[COLUMN.metric]);
     if (isDefault && (best === undefined || metric < best.metric)) {
-      best = { name: columns[COLUMN.name], metric };
+      best = { name: elementAt(columns, COLUMN.name), metric };
     }
   }
   return best?.name;

@@ -1,3 +1,4 @@
+import { elementAt } from "../../runtime/lib/elements.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { formatHostPort, plainAddress } from "../../runtime/lib/hosts.ts";
 import { connectTcp } from "../../runtime/lib/tcp.ts";
@@ -108,7 +109,7 @@ export class SocketTransport implements Transport {
     this.#sending = true;
     let next = 0;
     while (next < this.#queue.length && !this.#closed) {
-      const { to, packet } = this.#queue[next++];
+      const { to, packet } = elementAt(this.#queue, next++);
       if (next === MAX_SEND_QUEUE / 2) {
         this.#queue.splice(0, next);
         next = 0;

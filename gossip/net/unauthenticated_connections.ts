@@ -56,8 +56,8 @@ export class UnauthenticatedConnections {
       const weight = Math.max(closes.size, size * NETWORK_SHARE);
       if (most === undefined || weight > most.weight) most = { address, network, closes, weight };
     }
-    if (most === undefined) return false;
-    const [oldest] = most.closes;
+    const [oldest] = most?.closes ?? [];
+    if (most === undefined || oldest === undefined) return false;
     this.#remove(most, oldest);
     oldest();
     return true;
@@ -81,7 +81,7 @@ function busiest(
   ofNetwork: ConnectionsByAddress,
 ): { size: number; address: string; closes: Set<() => void> } {
   let size = 0;
-  let [most] = ofNetwork;
+  let most: [string, Set<() => void>] = ["", new Set()];
   for (const entry of ofNetwork) {
     size += entry[1].size;
     if (entry[1].size > most[1].size) most = entry;
@@ -101,7 +101,7 @@ const NETWORK_BYTES = 8;
  */
 export function networkOf(address: string): { address: string; network: string } {
   const host = plainAddress(address);
-  const bytes = host.includes(":") ? parseAddress(host.split("%")[0]) : undefined;
+  const bytes = host.includes(":") ? parseAddress(host.replace(/%.*/s, "")) : undefined;
   if (bytes === undefined) return { address: host, network: host };
   const plain = formatAddress(bytes);
   if (!plain.includes(":")) return { address: plain, network: plain };

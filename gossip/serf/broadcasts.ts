@@ -56,7 +56,7 @@ export const SINGLE_NODE_QUEUE_DEPTH = 64;
 export function asUser(bytes: Uint8Array, start = 0, end = bytes.length): Uint8Array {
   const out = new Uint8Array(end - start + 1);
   out[0] = MessageType.user;
-  for (let i = start, at = 1; i < end; i++, at++) out[at] = bytes[i];
+  for (let i = start, at = 1; i < end; i++, at++) out[at] = bytes[i] ?? 0;
   return out;
 }
 

@@ -1,3 +1,4 @@
+import { elementAt } from "../../runtime/lib/elements.ts";
 import { type Coordinate, decodePingPayload, DIMENSIONS, encodePingPayload } from "../codec/coordinate.ts";
 import { MsgpackReader } from "../codec/msgpack_reader.ts";
 import type { Random } from "../random.ts";
@@ -60,9 +61,9 @@ export class CoordinateClient {
     if (place === undefined) return undefined;
     return {
       vec: place.slice(0, DIMENSIONS),
-      error: place[ERROR],
-      adjustment: place[ADJUSTMENT],
-      height: place[HEIGHT],
+      error: elementAt(place, ERROR),
+      adjustment: elementAt(place, ADJUSTMENT),
+      height: elementAt(place, HEIGHT),
     };
   }
 
@@ -127,7 +128,7 @@ export class CoordinateClient {
       this.#others.set(name, place);
       return place;
     }
-    for (let i = 0; i < DIMENSIONS; i++) place[i] = vec[i];
+    for (let i = 0; i < DIMENSIONS; i++) place[i] = elementAt(vec, i);
     place[ERROR] = error;
     place[ADJUSTMENT] = adjustment;
     place[HEIGHT] = height;
@@ -139,7 +140,7 @@ export class CoordinateClient {
     place.copyWithin(SAMPLES + 1, SAMPLES, SAMPLES + LATENCY_SAMPLES - 1);
     place[SAMPLES] = rttS;
     const sorted = place.slice(SAMPLES).filter((sample) => !Number.isNaN(sample)).sort((a, b) => a - b);
-    return sorted[Math.floor(sorted.length / 2)];
+    return elementAt(sorted, Math.floor(sorted.length / 2));
   }
 
   #vivaldi(own: Coordinate, other: Coordinate, rttS: number): void {
@@ -161,14 +162,14 @@ export class CoordinateClient {
   /** Moves `own` away from `other` by `force` seconds of round-trip time, or towards it if `force` is negative. */
   #push(own: Coordinate, force: number, other: Coordinate): void {
     const { unit, length } = this.#direction(own.vec, other.vec);
-    own.vec = own.vec.map((component, i) => component + unit[i] * force);
+    own.vec = own.vec.map((component, i) => component + elementAt(unit, i) * force);
     if (length > ZERO) {
       own.height = Math.max(HEIGHT_MIN, (own.height + other.height) * force / length + own.height);
     }
   }
 
   #direction(from: readonly number[], to: readonly number[]): { unit: number[]; length: number } {
-    const difference = from.map((component, i) => component - to[i]);
+    const difference = from.map((component, i) => component - elementAt(to, i));
     const length = magnitude(difference);
     if (length > ZERO) return { unit: difference.map((component) => component / length), length };
     const chance = difference.map(() => this.#random.float() - 0.5);
@@ -179,7 +180,7 @@ export class CoordinateClient {
 }
 
 function rawDistance(a: Coordinate, b: Coordinate): number {
-  return magnitude(a.vec.map((component, i) => component - b.vec[i])) + a.height + b.height;
+  return magnitude(a.vec.map((component, i) => component - elementAt(b.vec, i))) + a.height + b.height;
 }
 
 function magnitude(vec: readonly number[]): number {

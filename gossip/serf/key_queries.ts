@@ -1,3 +1,4 @@
+import { elementAt } from "../../runtime/lib/elements.ts";
 import { DecodeError } from "../codec/error.ts";
 import { type Keyring, KeyringError } from "../codec/keyring.ts";
 import { MsgpackReader } from "../codec/msgpack_reader.ts";
@@ -74,5 +75,5 @@ export class KeyManager {
 }
 
 function sameKeys(a: readonly Uint8Array[], b: readonly Uint8Array[]): boolean {
-  return a.length === b.length && a.every((key, i) => equalBytes(key, b[i]));
+  return a.length === b.length && a.every((key, i) => equalBytes(key, elementAt(b, i)));
 }

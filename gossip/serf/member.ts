@@ -1,3 +1,4 @@
+import { elementAt } from "../../runtime/lib/elements.ts";
 import type { AliveRecord } from "../codec/alive_cache.ts";
 import type { Tags } from "../codec/tags.ts";
 import { Node } from "../memberlist/node.ts";
@@ -33,7 +34,7 @@ export class Member extends Node {
       host: aliveRecord.endpoint.host,
       port: aliveRecord.endpoint.port,
       tags: aliveRecord.tags,
-      status: STATUS_NAMES[this.status],
+      status: elementAt(STATUS_NAMES, this.status),
       incarnation: this.incarnation,
       versions: aliveRecord.versions,
     };

@@ -219,7 +219,7 @@ export class Members {
     this.#intents.set(message.node, { type, ltime: message.ltime, atMs: nowMs });
     if (this.#intents.size > MAX_INTENTS) {
       const [oldest] = this.#intents.keys();
-      this.#intents.delete(oldest);
+      if (oldest !== undefined) this.#intents.delete(oldest);
     }
     return true;
   }

@@ -1,4 +1,5 @@
 import { backoffMs } from "../../runtime/lib/backoff.ts";
+import { elementAt, swap } from "../../runtime/lib/elements.ts";
 import type { Endpoint } from "../endpoint.ts";
 import type { Random } from "../random.ts";
 import type { Member } from "./member.ts";
@@ -123,7 +124,7 @@ export class Reconnector {
     const call = ++this.#hurries;
     const round = (step: number) => {
       if (step === HURRY_DELAYS_MS.length) return;
-      later(HURRY_DELAYS_MS[step], () => {
+      later(elementAt(HURRY_DELAYS_MS, step), () => {
         if (call !== this.#hurries) return;
         for (const target of [pickAlive(), this.#pickGone(), this.#rejoiner.pickAway()?.endpoint]) {
           if (target !== undefined) contact(target, { announce: false }, () => {});
@@ -143,7 +144,7 @@ export class Reconnector {
     if (failed.length === 0 || (forgotten !== undefined && random.float() >= FAILED_SHARE)) {
       return forgotten?.endpoint;
     }
-    return failed[random.int(failed.length)].endpoint;
+    return elementAt(failed, random.int(failed.length)).endpoint;
   }
 }
 
@@ -204,8 +205,7 @@ class Rejoiner {
     const { random } = this.#options;
     const shuffled = [...former];
     for (let i = 0; i < Math.min(limit, shuffled.length); i++) {
-      const j = i + random.int(shuffled.length - i);
-      [shuffled[i], shuffled[j]] = [shuffled[j], shuffled[i]];
+      swap(shuffled, i, i + random.int(shuffled.length - i));
     }
     this.#former = shuffled.slice(0, limit);
     if (this.#former.length > 0) this.#search();
@@ -217,7 +217,7 @@ class Rejoiner {
     if (members.aliveCount > 1) return this.#bind(0);
     if (this.#open < PARALLEL) {
       this.#open++;
-      const { endpoint } = this.#former[this.#tries++ % this.#former.length];
+      const { endpoint } = elementAt(this.#former, this.#tries++ % this.#former.length);
       contact(endpoint, (error) => {
         this.#open--;
         if (error === undefined) this.#bind(0);
@@ -237,7 +237,7 @@ class Rejoiner {
       this.#former = [];
       return;
     }
-    later(MERGE_CONTACT_DELAYS_MS[step] * (0.5 + random.float()), () => {
+    later(elementAt(MERGE_CONTACT_DELAYS_MS, step) * (0.5 + random.float()), () => {
       const away = this.pickAway();
       if (away !== undefined) contact(away.endpoint, () => {});
       this.#bind(step + 1);
@@ -249,7 +249,7 @@ class Rejoiner {
     if (this.#former.length === 0) return undefined;
     const { random, members } = this.#options;
     for (let looks = 0; looks < MAX_RANDOM_PICKS; looks++) {
-      const address = this.#former[random.int(this.#former.length)];
+      const address = elementAt(this.#former, random.int(this.#former.length));
       if (isAway(address, members)) return address;
     }
   }

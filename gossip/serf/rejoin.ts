@@ -53,7 +53,7 @@ export class RejoinAddresses {
     this.#addresses.set(key, address);
     if (this.#addresses.size > this.#limit) {
       const [oldest] = this.#addresses.keys();
-      this.#addresses.delete(oldest);
+      if (oldest !== undefined) this.#addresses.delete(oldest);
     }
   }
 

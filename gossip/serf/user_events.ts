@@ -1,4 +1,5 @@
 import { crc32 } from "node:zlib";
+import { elementAt } from "../../runtime/lib/elements.ts";
 import { equalBytes, hashBytes, NO_BYTES, sameBytes, utf8 } from "../codec/text.ts";
 import type { MsgpackReader } from "../codec/msgpack_reader.ts";
 import { decodeUserEvent, type UserEventMessage } from "../codec/serf_messages.ts";
@@ -73,7 +74,7 @@ export class UserEvents {
     const hash = hashBytes(payload, 0, payload.length);
     const { events, hashes } = slot;
     for (let at = hashes.indexOf(hash); at >= 0; at = hashes.indexOf(hash, at + 1)) {
-      const known = events[at];
+      const known = elementAt(events, at);
       if (known.name === message.name && equalBytes(known.payload ?? NO_BYTES, payload)) return "known";
     }
     if (events.length >= MAX_EVENTS_PER_TIME || this.#transient.includes(message.name)) {
@@ -142,9 +143,10 @@ function digestOf(name: string, payload: Uint8Array): number {
 function inOrder({ ltime, events, hashes }: Slot): EventSlot {
   if (events.length < 2) return { ltime, events };
   const order = [...events.keys()].sort((a, b) =>
-    hashes[a] - hashes[b] || (events[a].name < events[b].name ? -1 : 1)
+    elementAt(hashes, a) - elementAt(hashes, b) ||
+    (elementAt(events, a).name < elementAt(events, b).name ? -1 : 1)
   );
-  return { ltime, events: order.map((at) => events[at]) };
+  return { ltime, events: order.map((at) => elementAt(events, at)) };
 }
 
 /** User event received by this node, or sent by it. */

@@ -2,6 +2,7 @@
 import { Buffer } from "node:buffer";
 import { isIPv4 } from "node:net";
 import dnsPacket from "dns-packet";
+import { uint16At } from "../../../runtime/lib/elements.ts";
 import { readExactly, writeAll } from "../../../runtime/lib/streams.ts";
 
 /** Search domain for names of workloads. This top-level domain is reserved for private use. */
@@ -63,7 +64,9 @@ export interface DnsQuery {
 
 /** Decodes a DNS query. Returns undefined for malformed messages, responses, and queries without exactly one question. */
 export function parseQuery(bytes: Uint8Array): DnsQuery | undefined {
-  if ([4, 6, 8, 10].some((at) => (bytes[at] << 8 | bytes[at + 1]) > MAX_QUERY_RECORDS)) return undefined;
+  if ([4, 6, 8, 10].some((at) => at + 2 > bytes.length || uint16At(bytes, at) > MAX_QUERY_RECORDS)) {
+    return undefined;
+  }
   let packet: dnsPacket.DecodedPacket;
   try {
     packet = dnsPacket.decode(Buffer.from(bytes));
@@ -72,7 +75,7 @@ export function parseQuery(bytes: Uint8Array): DnsQuery | undefined {
   }
   const { id = 0, questions = [], flags = 0 } = packet;
   const [question] = questions;
-  if (packet.type !== "query" || questions.length !== 1) return undefined;
+  if (packet.type !== "query" || question === undefined || questions.length > 1) return undefined;
   return {
     id,
     name: question.name.toLowerCase().replace(/\.$/, ""),
@@ -137,7 +140,7 @@ export function workloadNames(queried: string): { name: string; network?: string
 
 /** Returns the IPv4 address of a name such as `2.0.0.10.in-addr.arpa`; undefined for other names. */
 export function reversedAddress(name: string): string | undefined {
-  const address = /^([\d.]+)\.in-addr\.arpa$/.exec(name)?.[1].split(".").reverse().join(".");
+  const address = /^([\d.]+)\.in-addr\.arpa$/.exec(name)?.[1]?.split(".").reverse().join(".");
   return address !== undefined && isIPv4(address) ? address : undefined;
 }
 
@@ -170,7 +173,7 @@ export async function readMessage(
   source: Pick<Deno.Conn, "read">,
 ): Promise<Uint8Array<ArrayBuffer> | undefined> {
   const length = await readExactly(source, 2);
-  return length && await readExactly(source, length[0] << 8 | length[1]);
+  return length && await readExactly(source, uint16At(length, 0));
 }
 
 /** Writes a length-prefixed DNS message to a stream. */

@@ -5,6 +5,7 @@
  */
 
 import { nodeModule } from "../../../runtime/deno/modules.ts";
+import { byteAt } from "../../../runtime/lib/elements.ts";
 import { readExactly, writeAll } from "../../../runtime/lib/streams.ts";
 import type { HopCredentials } from "../types.ts";
 import { HOP_ALPN } from "./protocol.ts";
@@ -113,7 +114,7 @@ function writeFields(conn: Conn, fields: readonly Uint8Array[]): Promise<void> {
 /** Reads one length-prefixed field, without reading ahead. */
 async function readField(conn: Conn): Promise<Uint8Array> {
   const length = await readExactly(conn, 1);
-  const field = length && await readExactly(conn, length[0]);
+  const field = length && await readExactly(conn, byteAt(length, 0));
   if (field !== undefined) return field;
   throw new Deno.errors.UnexpectedEof("the node closed the connection in the handshake");
 }

@@ -63,13 +63,13 @@ export function parseOverrides(fields: ReadonlyMap<string, string>): Header[] {
 
 /** Parses the `Hypercore-Hop` header of a request from another node. Throws {@linkcode HttpError} 400 if it is malformed. */
 export function parseHopField(value: string): HopField {
-  const [id, port, address, scheme, ...more] = value.split(" ");
+  const [id = "", port = "", address = "", scheme, ...more] = value.split(" ");
   const protections = /^protections=([0-9a-f]{1,64})$/.exec(more.at(-1) ?? "")?.[1];
   if (protections) more.pop();
   const isTunnel = more.length === 1 && more[0] === "tunnel";
   const isGood = (more.length === 0 || isTunnel) && /^[^\s]{1,255}$/.test(id) &&
-    /^[1-9]\d{0,4}$/.test(port ?? "") &&
-    Number(port) <= 65535 && nodeModule("node:net").isIP(address ?? "") !== 0 &&
+    /^[1-9]\d{0,4}$/.test(port) &&
+    Number(port) <= 65535 && nodeModule("node:net").isIP(address) !== 0 &&
     (scheme === "http" || scheme === "https");
   if (!isGood) throw new HttpError(400, "malformed Hypercore-Hop field");
   const hostPort = Number(port);

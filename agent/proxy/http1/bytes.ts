@@ -1,5 +1,6 @@
 /** Constants and lookup tables for the bytes of HTTP/1.1 messages (RFC 9110 §5.6, RFC 9112). */
 
+import { elementAt } from "../../../runtime/lib/elements.ts";
 import { concatBytes } from "../../../runtime/lib/streams.ts";
 
 export const CR = 13;
@@ -36,7 +37,7 @@ export const AUTHORITY: Readonly<Uint8Array> = table((code) =>
 export function equalsIgnoreCase(buffer: Uint8Array, start: number, end: number, word: string): boolean {
   if (end - start !== word.length) return false;
   for (let i = 0; i < word.length; i++) {
-    const code = buffer[start + i];
+    const code = buffer[start + i] ?? 0;
     if ((code >= 65 && code <= 90 ? code | 32 : code) !== word.charCodeAt(i)) return false;
   }
   return true;
@@ -46,7 +47,7 @@ export function equalsIgnoreCase(buffer: Uint8Array, start: number, end: number,
 export function latin1(buffer: Uint8Array, start: number, end: number, lowerCase = false): string {
   let text = "";
   for (let i = start; i < end; i++) {
-    const code = buffer[i];
+    const code = buffer[i] ?? 0;
     text += String.fromCharCode(lowerCase && code >= 65 && code <= 90 ? code | 32 : code);
   }
   return text;
@@ -73,7 +74,7 @@ export function putBytes(
   end: number,
 ): number {
   if (end - start > 64) to.set(from.subarray(start, end), offset);
-  else for (let i = start, o = offset; i < end; i++, o++) to[o] = from[i];
+  else for (let i = start, o = offset; i < end; i++, o++) to[o] = from[i] ?? 0;
   return offset + end - start;
 }
 
@@ -92,5 +93,5 @@ function table(member: (code: number) => boolean): Uint8Array {
 
 /** Concatenates byte arrays. A single one is returned without a copy. */
 export function joinBytes(parts: readonly Uint8Array[]): Uint8Array {
-  return parts.length === 1 ? parts[0] : concatBytes(parts);
+  return parts.length === 1 ? elementAt(parts, 0) : concatBytes(parts);
 }

@@ -224,7 +224,7 @@ export class ChunkScanner {
         if (this.#size === 0) this.#state = State.DataCr;
         continue;
       }
-      this.#step(buffer[at++]);
+      this.#step(buffer[at++] ?? 0);
     }
     return at;
   }

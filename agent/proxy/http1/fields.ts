@@ -66,19 +66,19 @@ export class Fields {
   #connectionUpgrade = false;
 
   kind(i: number): number {
-    return this.words[i * WORDS_PER_FIELD];
+    return this.words[i * WORDS_PER_FIELD] ?? 0;
   }
   nameStart(i: number): number {
-    return this.words[i * WORDS_PER_FIELD + 1];
+    return this.words[i * WORDS_PER_FIELD + 1] ?? 0;
   }
   nameEnd(i: number): number {
-    return this.words[i * WORDS_PER_FIELD + 2];
+    return this.words[i * WORDS_PER_FIELD + 2] ?? 0;
   }
   valueStart(i: number): number {
-    return this.words[i * WORDS_PER_FIELD + 3];
+    return this.words[i * WORDS_PER_FIELD + 3] ?? 0;
   }
   valueEnd(i: number): number {
-    return this.words[i * WORDS_PER_FIELD + 4];
+    return this.words[i * WORDS_PER_FIELD + 4] ?? 0;
   }
 
   protected resetFields(): void {
@@ -107,7 +107,7 @@ export class Fields {
     while (at < last) {
       if (this.count === maxHeaders) throw new HttpError(431, `more than ${maxHeaders} header fields`);
       const nameStart = at;
-      while (TOKEN[buffer[at]] === 1) at++;
+      while (TOKEN[buffer[at] ?? 0] === 1) at++;
       const nameEnd = at;
       if (buffer[at] !== COLON || at === nameStart) {
         if (this.isLenient && at === nameStart && lineBreak(buffer, at) > 0) {
@@ -119,7 +119,7 @@ export class Fields {
       at++;
       while (buffer[at] === SPACE || buffer[at] === TAB) at++;
       const valueStart = at;
-      while (FIELD_VALUE[buffer[at]] === 1) at++;
+      while (FIELD_VALUE[buffer[at] ?? 0] === 1) at++;
       if (buffer[at] !== CR || buffer[at + 1] !== LF || (this.isLenient && isBlank(buffer[at + 2]))) {
         at = this.#unfold(buffer, at, last);
       }
@@ -167,7 +167,7 @@ export class Fields {
         return at;
       }
       buffer.fill(SPACE, at, at + length);
-      while (FIELD_VALUE[buffer[at]] === 1) at++;
+      while (FIELD_VALUE[buffer[at] ?? 0] === 1) at++;
     }
   }
 
@@ -273,7 +273,7 @@ export function lineBreak(buffer: Uint8Array, at: number): number {
   return buffer[at] === CR && buffer[at + 1] === LF ? 2 : 0;
 }
 
-function isBlank(code: number): boolean {
+function isBlank(code: number | undefined): boolean {
   return code === SPACE || code === TAB;
 }
 
@@ -290,7 +290,7 @@ function parseLength(buffer: Uint8Array, start: number, end: number): number {
   if (start === end || end - start > MAX_LENGTH_DIGITS) throw new HttpError(400, "malformed Content-Length");
   let length = 0;
   for (let i = start; i < end; i++) {
-    const digit = buffer[i] - 48;
+    const digit = (buffer[i] ?? 0) - 48;
     if (digit < 0 || digit > 9) throw new HttpError(400, "malformed Content-Length");
     length = length * 10 + digit;
   }
@@ -304,14 +304,14 @@ function sameIgnoreCase(buffer: Uint8Array, a: number, b: number, length: number
   return true;
 }
 
-function lower(code: number): number {
+function lower(code = 0): number {
   return code >= 65 && code <= 90 ? code | 32 : code;
 }
 
 /** Returns the {@linkcode Field} of the name in `buffer[start, end)`. */
 export function classify(buffer: Uint8Array, start: number, end: number): number {
   const is = (word: string) => equalsIgnoreCase(buffer, start, end, word);
-  switch (buffer[start] | 32) {
+  switch ((buffer[start] ?? 0) | 32) {
     case 99: // names that start with "c"
       if (end - start === 10) return is("connection") ? Field.Connection : Field.Other;
       return end - start === 14 && is("content-length") ? Field.ContentLength : Field.Other;

@@ -112,11 +112,11 @@ export class RequestHead extends Fields {
   #parseLine(buffer: Uint8Array, at: number, maxBytes: number): number {
     const start = at;
     this.methodStart = at;
-    while (TOKEN[buffer[at]] === 1) at++;
+    while (TOKEN[buffer[at] ?? 0] === 1) at++;
     this.methodEnd = at;
     if (at === start || buffer[at] !== SPACE) throw new HttpError(400, "malformed request line");
     this.targetStart = ++at;
-    while (TARGET[buffer[at]] === 1) at++;
+    while (TARGET[buffer[at] ?? 0] === 1) at++;
     this.targetEnd = at;
     if (at - start > maxBytes) throw new HttpError(414, `the request line is longer than ${maxBytes} bytes`);
     if (at === this.targetStart || buffer[at] !== SPACE) throw new HttpError(400, "malformed request target");
@@ -127,7 +127,7 @@ export class RequestHead extends Fields {
       buffer[at + 4] === 47 && buffer[at + 6] === 46 && buffer[at + 8] === CR && buffer[at + 9] === LF;
     if (!isHttp) throw new HttpError(400, "malformed request line");
     const major = buffer[at + 5];
-    const minor = buffer[at + 7];
+    const minor = buffer[at + 7] ?? 0;
     if (major !== 49 || minor < 48 || minor > 57) {
       throw new HttpError(505, "only HTTP/1.1 and HTTP/2 are supported");
     }
@@ -241,9 +241,9 @@ export class ResponseHead extends Fields {
     const isHttp = buffer[at] === 72 && buffer[at + 1] === 84 && buffer[at + 2] === 84 &&
       buffer[at + 3] === 80 &&
       buffer[at + 4] === 47 && buffer[at + 5] === 49 && buffer[at + 6] === 46 && buffer[at + 8] === SPACE;
-    const a = buffer[at + 9] - 48;
-    const b = buffer[at + 10] - 48;
-    const c = buffer[at + 11] - 48;
+    const a = (buffer[at + 9] ?? 0) - 48;
+    const b = (buffer[at + 10] ?? 0) - 48;
+    const c = (buffer[at + 11] ?? 0) - 48;
     const isStatus = a >= 1 && a <= 9 && b >= 0 && b <= 9 && c >= 0 && c <= 9;
     if (!isHttp || !isStatus) throw new HttpError(502, "malformed status line");
     this.minor = buffer[at + 7] === 48 ? 0 : 1;
@@ -252,7 +252,7 @@ export class ResponseHead extends Fields {
     if (buffer[at] === SPACE) at++;
     else if (lineBreak(buffer, at) === 0) throw new HttpError(502, "malformed status line");
     this.reasonStart = at;
-    while (FIELD_VALUE[buffer[at]] === 1) at++;
+    while (FIELD_VALUE[buffer[at] ?? 0] === 1) at++;
     this.reasonEnd = at;
     const length = lineBreak(buffer, at);
     if (length === 0) throw new HttpError(502, "malformed status line");

@@ -1,3 +1,4 @@
+import { byteAt, uint32At } from "../../../runtime/lib/elements.ts";
 import { joinBytes, latin1Bytes } from "../http1/bytes.ts";
 
 /** Connection preface: the first bytes that an HTTP/2 client sends (RFC 9113 §3.4). */
@@ -64,14 +65,14 @@ export class Http2Error extends Deno.errors.InvalidData {
  */
 export function readFrame(buffer: Uint8Array, start: number, end: number): Frame | undefined {
   if (end - start < HEADER_BYTES) return undefined;
-  const bytes = buffer[start] << 16 | buffer[start + 1] << 8 | buffer[start + 2];
+  const bytes = uint32At(buffer, start) >>> 8;
   if (bytes > MAX_PAYLOAD_BYTES) throw new Http2Error(ErrorCode.FrameSize, "a frame is too large");
   const payloadStart = start + HEADER_BYTES;
   if (end - payloadStart < bytes) return undefined;
   return {
-    type: buffer[start + 3],
-    flags: buffer[start + 4],
-    stream: readUint32(buffer, start + 5) & 0x7fffffff,
+    type: byteAt(buffer, start + 3),
+    flags: byteAt(buffer, start + 4),
+    stream: uint32At(buffer, start + 5) & 0x7fffffff,
     payload: buffer.subarray(payloadStart, payloadStart + bytes),
   };
 }
@@ -94,7 +95,7 @@ export function isWellFormed({ type, flags, stream, payload }: Frame, isRequeste
     case FrameType.Ping:
       return stream === 0 && payload.length === 8 && (flags & Flag.Ack) === 0;
     case FrameType.WindowUpdate:
-      return (stream === 0 || isRequested) && payload.length === 4 && readUint32(payload, 0) > 0;
+      return (stream === 0 || isRequested) && payload.length === 4 && uint32At(payload, 0) > 0;
     default:
       return isRequested || type > FrameType.Continuation; // Unknown frame types are valid, and are ignored.
   }
@@ -161,13 +162,9 @@ export function encodeSettings(settings: readonly (readonly [id: number, value: 
 export function readSettings(payload: Uint8Array): [id: number, value: number][] {
   const settings: [number, number][] = [];
   for (let at = 0; at + SETTING_BYTES <= payload.length; at += SETTING_BYTES) {
-    if (payload[at] === 0) settings.push([payload[at + 1], readUint32(payload, at + 2)]);
+    if (payload[at] === 0) settings.push([byteAt(payload, at + 1), uint32At(payload, at + 2)]);
   }
   return settings;
-}
-
-export function readUint32(bytes: Uint8Array, at: number): number {
-  return (bytes[at] << 24 | bytes[at + 1] << 16 | bytes[at + 2] << 8 | bytes[at + 3]) >>> 0;
 }
 
 function writeUint32(bytes: Uint8Array, at: number, value: number): void {

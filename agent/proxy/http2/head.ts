@@ -192,8 +192,8 @@ export function loggedHttp2Request(
   { method, url, headers }: Request,
   options: { context: Pick<WorkerContext, "isTrustedProxy" | "areProxiesUnknown">; client: ClientInfo },
 ): LoggedRequest {
-  const [, host, target] = /^\w+:\/\/([^/?#]*)(.*)$/s.exec(url)!;
-  const [referer, userAgent] = ["referer", "user-agent"].map((name) => headers.get(name) ?? "");
+  const [, host = "", target = ""] = /^\w+:\/\/([^/?#]*)(.*)$/s.exec(url) ?? [];
+  const referer = headers.get("referer") ?? "", userAgent = headers.get("user-agent") ?? "";
   const { clientAddress } = requestOrigin(headers, host, options);
   return { clientAddress, host, method, target, protocol: "HTTP/2.0", referer, userAgent };
 }

@@ -51,7 +51,7 @@ export class HeaderReader {
 function blockOf(flags: number, payload: Uint8Array): Uint8Array {
   const isPadded = (flags & Flag.Padded) !== 0;
   const start = (isPadded ? 1 : 0) + ((flags & Flag.Priority) !== 0 ? PRIORITY_BYTES : 0);
-  const end = payload.length - (isPadded ? payload[0] : 0);
+  const end = payload.length - (isPadded ? payload[0] ?? Infinity : 0);
   if (!(start <= end)) throw new Http2Error(ErrorCode.Protocol, "a HEADERS frame is malformed");
   return payload.subarray(start, end);
 }

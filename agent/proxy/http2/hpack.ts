@@ -1,3 +1,4 @@
+import { elementAt } from "../../../runtime/lib/elements.ts";
 import { latin1, putText } from "../http1/bytes.ts";
 import { ErrorCode, Http2Error } from "./frames.ts";
 
@@ -28,7 +29,7 @@ const STATIC_TABLE: readonly HeaderField[] = [
   ...["range", "referer", "refresh", "retry-after", "server", "set-cookie", "strict-transport-security"],
   ...["transfer-encoding", "user-agent", "vary", "via", "www-authenticate"],
 ].map((text) => {
-  const [name, value = ""] = text.split("=");
+  const [name = "", value = ""] = text.split("=");
   return [name, value];
 });
 
@@ -57,7 +58,7 @@ export class HpackDecoder {
     const fields: HeaderField[] = [];
     let bytes = 0;
     let isWithin = true;
-    while (this.#at < block.length && block[this.#at] >> 5 === 1) this.#resize();
+    while (this.#at < block.length && this.#byte(this.#at) >> 5 === 1) this.#resize();
     while (this.#at < block.length) {
       const field = this.#field();
       bytes += field[0].length + field[1].length;
@@ -71,7 +72,7 @@ export class HpackDecoder {
 
   /** Decodes the next header field (RFC 7541 §6). */
   #field(): HeaderField {
-    const first = this.#block[this.#at];
+    const first = this.#byte(this.#at);
     if (first >= 0x80) return this.#entry(this.#number(7));
     if (first >= 0x40) {
       const field = this.#literal(6);
@@ -114,7 +115,7 @@ export class HpackDecoder {
   }
 
   #text(): string {
-    const isHuffman = this.#block[this.#at] >= 0x80;
+    const isHuffman = this.#byte(this.#at) >= 0x80;
     const length = this.#number(7);
     const start = this.#at;
     this.#at += length;
@@ -128,14 +129,20 @@ export class HpackDecoder {
   /** Decodes an integer (RFC 7541 §5.1) below 2^28. */
   #number(prefixBits: number): number {
     const most = 2 ** prefixBits - 1;
-    let value = this.#block[this.#at++] & most;
+    let value = this.#byte(this.#at++) & most;
     if (value < most) return value;
     for (let shift = 0; shift < 28; shift += 7) {
-      const byte = this.#block[this.#at++];
+      const byte = this.#byte(this.#at++);
       value += (byte & 0x7f) << shift;
       if (byte < 0x80) return value;
     }
     throw malformed();
+  }
+
+  #byte(at: number): number {
+    const byte = this.#block[at];
+    if (byte === undefined) throw malformed();
+    return byte;
   }
 }
 
@@ -215,7 +222,7 @@ function buildCode(): Uint16Array {
     for (let symbol = LENGTHS.indexOf(digit); symbol !== -1; symbol = LENGTHS.indexOf(digit, symbol + 1)) {
       symbols.push(symbol);
     }
-    code += symbols.length - FIRST_SYMBOL[bits];
+    code += symbols.length - elementAt(FIRST_SYMBOL, bits);
   }
   return Uint16Array.from(symbols);
 }
@@ -228,10 +235,10 @@ function decodeHuffman(bytes: Uint8Array): string | undefined {
   for (const byte of bytes) {
     for (let bit = 7; bit >= 0; bit--) {
       code = code * 2 + (byte >> bit & 1);
-      const offset = code - FIRST_CODE[++bits];
-      if (offset >= FIRST_SYMBOL[bits + 1] - FIRST_SYMBOL[bits]) continue;
-      const symbol = SYMBOLS[FIRST_SYMBOL[bits] + offset];
-      if (symbol === END_OF_STRING) return undefined;
+      const offset = code - (FIRST_CODE[++bits] ?? 0), first = FIRST_SYMBOL[bits] ?? 0;
+      if (offset >= (FIRST_SYMBOL[bits + 1] ?? Infinity) - first) continue;
+      const symbol = SYMBOLS[first + offset];
+      if (symbol === undefined || symbol === END_OF_STRING) return undefined;
       text += String.fromCharCode(symbol);
       code = bits = 0;
     }

@@ -1,3 +1,4 @@
+import { uint32At } from "../../../runtime/lib/elements.ts";
 import { joinBytes } from "../http1/bytes.ts";
 import { HttpError } from "../http_error.ts";
 import {
@@ -10,7 +11,6 @@ import {
   FrameType,
   Http2Error,
   readSettings,
-  readUint32,
   Setting,
 } from "./frames.ts";
 import { grpcFailure, grpcTrailers, isGrpc } from "./grpc_status.ts";
@@ -163,7 +163,8 @@ export class PassthroughCore {
         this.#isAcknowledged = true;
         return NOTHING;
       case FrameType.GoAway:
-        this.#mostStream = readUint32(payload, 0);
+        if (payload.length < 8) throw new Http2Error(ErrorCode.FrameSize, "a GOAWAY frame is too short");
+        this.#mostStream = uint32At(payload, 0);
         for (const id of this.#streams.keys()) if (id > this.#mostStream) this.#streams.delete(id);
         return undefined;
       case FrameType.Ping:

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { uint32At } from "../../../runtime/lib/elements.ts";
 import { HttpError } from "../http_error.ts";
 import {
   encodeFrame,
@@ -12,7 +13,6 @@ import {
   Http2Error,
   readFrame,
   readSettings,
-  readUint32,
   Setting,
 } from "./frames.ts";
 import { encodeFields, type HeaderField, HpackDecoder } from "./hpack.ts";
@@ -54,7 +54,7 @@ function describe(bytes: Uint8Array): unknown[] {
       return [
         type,
         stream,
-        ...Array.from({ length: payload.length / 4 }, (_, i) => readUint32(payload, 4 * i)),
+        ...Array.from({ length: payload.length / 4 }, (_, i) => uint32At(payload, 4 * i)),
       ];
     }
     return [type, stream, ...new HpackDecoder(LIMITS).decode(payload)!.map(([, value]) => value)];
@@ -113,10 +113,11 @@ Deno.test("requests for another workload are refused, and their data frees the w
 
 Deno.test("streams of a relay are limited, also if the workload allows more", () => {
   const { core, replies } = relay();
-  const settings = encodeSettings([[Setting.MaxConcurrentStreams, 99], [Setting.HeaderTableSize, 0], [
-    4,
-    70_000,
-  ]]);
+  const settings = encodeSettings([
+    [Setting.MaxConcurrentStreams, 99],
+    [Setting.HeaderTableSize, 0],
+    [4, 70_000],
+  ]);
   assert.deepEqual(readSettings(only(core.fromWorkload(only(settings))!).payload), [
     [Setting.MaxConcurrentStreams, LIMITS.maxStreams],
     [4, 70_000],
@@ -174,4 +175,12 @@ Deno.test("long heads are relayed in several frames; endless and interrupted one
   refuses(data(1), ErrorCode.Protocol);
   refuses({ ...long[1], stream: 3 }, ErrorCode.Protocol);
   refuses(only(encodeFrame({ ...long[0], type: FrameType.Continuation })), ErrorCode.EnhanceYourCalm);
+});
+
+Deno.test("a workload's GOAWAY without a stream and an error code is refused", () => {
+  const short = { type: FrameType.GoAway, flags: 0, stream: 0, payload: new Uint8Array(3) };
+  assert.throws(
+    () => relay().core.fromWorkload(short),
+    (error) => error instanceof Http2Error && error.code === ErrorCode.FrameSize,
+  );
 });

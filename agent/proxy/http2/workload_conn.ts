@@ -1,5 +1,6 @@
+import { byteAt, uint32At } from "../../../runtime/lib/elements.ts";
 import type { Conn } from "../io/conn.ts";
-import { Flag, FrameType, HEADER_BYTES, PREFACE, readUint32 } from "./frames.ts";
+import { Flag, FrameType, HEADER_BYTES, PREFACE } from "./frames.ts";
 
 /**
  * Maximum number of tracked requests per connection, which is more than any server accepts. Further requests
@@ -28,11 +29,11 @@ class FrameHeads {
       this.#skip -= skipped;
       at += skipped;
       if (at === bytes.length) return;
-      this.#head[this.#filled++] = bytes[at++];
+      this.#head[this.#filled++] = byteAt(bytes, at++);
       if (this.#filled < HEADER_BYTES) continue;
       this.#filled = 0;
-      this.#skip = readUint32(this.#head, 0) >>> 8;
-      this.onFrame(this.#head[3], this.#head[4], readUint32(this.#head, 5) & 0x7fffffff);
+      this.#skip = uint32At(this.#head, 0) >>> 8;
+      this.onFrame(byteAt(this.#head, 3), byteAt(this.#head, 4), uint32At(this.#head, 5) & 0x7fffffff);
     }
   }
 }

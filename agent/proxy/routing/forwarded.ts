@@ -1,4 +1,5 @@
 import { nodeModule } from "../../../runtime/deno/modules.ts";
+import { elementAt } from "../../../runtime/lib/elements.ts";
 import { plainAddress } from "../../../runtime/lib/hosts.ts";
 import type { Origin } from "../http1/rewrite.ts";
 import { parseAuthority } from "./authority.ts";
@@ -16,7 +17,7 @@ export function trustedProxies(networks: readonly string[]): TrustedProxies {
     list.addSubnet(address, prefix, family);
   }
   return (address) => {
-    const plain = address.split("%")[0];
+    const plain = address.replace(/%.*/s, "");
     const version = isIP(plain);
     return version !== 0 && list.check(plain, version === 6 ? "ipv6" : "ipv4");
   };
@@ -24,7 +25,7 @@ export function trustedProxies(networks: readonly string[]): TrustedProxies {
 
 /** Parses an IP network such as `10.0.0.0/8`, or a single address. Throws an Error with the reason. */
 export function parseNetwork(text: string): { address: string; prefix: number; family: "ipv4" | "ipv6" } {
-  const [address, length, ...more] = text.split("/");
+  const [address = "", length, ...more] = text.split("/");
   const version = address.includes("%") ? 0 : nodeModule("node:net").isIP(address);
   const bits = version === 6 ? 128 : 32;
   const prefix = length === undefined ? bits : /^\d{1,3}$/.test(length) ? Number(length) : NaN;
@@ -65,7 +66,7 @@ export function forwardedOrigin(
   let { clientAddress } = direct;
   let passed = 0;
   for (let i = chain.for.length - 1; i >= 0; i--) {
-    const address = addressOf(chain.for[i]);
+    const address = addressOf(elementAt(chain.for, i));
     if (address === undefined) break;
     clientAddress = address;
     passed = chain.for.length - 1 - i;

@@ -1,3 +1,4 @@
+import { elementAt } from "../../../../runtime/lib/elements.ts";
 import type { BufferPool } from "../../io/buffers.ts";
 import type { Conn } from "../../io/conn.ts";
 import { INITIAL_WINDOW_BYTES } from "./frames.ts";
@@ -293,7 +294,7 @@ export class ByteQueue {
   shift(into: Uint8Array): number {
     let moved = 0;
     while (moved < into.length && this.length > 0) {
-      const [first] = this.#buffers;
+      const first = elementAt(this.#buffers, 0);
       const end = this.#buffers.length === 1 ? this.#end : first.length;
       const count = Math.min(end - this.#start, into.length - moved);
       into.set(first.subarray(this.#start, this.#start + count), moved);
