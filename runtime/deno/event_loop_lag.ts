@@ -11,7 +11,7 @@ export const MAX_LAG_SAMPLES = 1_200;
 /**
  * Measures how late this thread's timers fire, until disposal.
  *
- * In Deno 2.9.6, `monitorEventLoopDelay` of node:perf_hooks reports microseconds even if the thread is blocked for a second. Remove
+ * In Deno 2.9.11, `monitorEventLoopDelay` of node:perf_hooks reports microseconds even if the thread is blocked for a second. Remove
  * when tools/upstream-bugs/deno-event-loop-delay-blind.sh fails.
  */
 export class EventLoopLag implements Disposable {

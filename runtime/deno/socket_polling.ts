@@ -13,7 +13,7 @@ export const POLL_INTERVAL_VARIABLE = "DENO_TOKIO_EVENT_INTERVAL";
  * (execv(3)), so call this before the program has any effect. Throws if the replacement fails; Deno's default
  * then remains.
  *
- * Deno 2.9.6 polls sockets when the event loop is idle, and otherwise only after about 30 turns. Timers and
+ * Deno 2.9.11 polls sockets when the event loop is idle, and otherwise only after about 30 turns. Timers and
  * file operations continue in between. An overloaded agent then reads no gossip for seconds while its probes
  * time out, and live nodes are declared failed. This file can be removed when Deno polls in every turn by
  * default, or has an option for it in `deno compile`.

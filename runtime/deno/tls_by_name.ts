@@ -34,7 +34,7 @@ export interface TlsByNameOptions {
  * `Deno.errors.InvalidData` for a TLS error, and with `Deno.errors.BadResource` after {@linkcode
  * TlsByName.close}.
  *
- * `Deno.listenTls` has an internal option for SNI, and needs less CPU time. But in Deno 2.9.6, the handshake
+ * `Deno.listenTls` has an internal option for SNI, and needs less CPU time. But in Deno 2.9.11, the handshake
  * then fails if the ClientHello arrives in parts, as the large ones of browsers do on slow links
  * (tools/upstream-bugs/deno-sni-needs-whole-hello.sh). `node:tls` has no backpressure, so this class reads from TCP only
  * while a caller waits, and completes a write only when TCP has accepted the data.

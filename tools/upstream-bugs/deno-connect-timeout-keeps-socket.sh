@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Deno 2.9.6: if the signal of `Deno.connect` aborts just as the connection is established, the call rejects but its socket stays open.
+# Deno 2.9.11: if the signal of `Deno.connect` aborts just as the connection is established, the call rejects but its socket stays open.
 #
 # The caller has nothing that it could close. A failure detector with short timeouts thus loses descriptors whenever its machine is busy.
 #
@@ -10,7 +10,7 @@
 set -euo pipefail
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-npm install --silent --no-fund --no-audit --prefix "$work" deno@2.9.6
+npm install --silent --no-fund --no-audit --prefix "$work" deno@2.9.11
 
 cat >"$work/client.mjs" <<'PROGRAM'
 import { setTimeout } from "node:timers/promises";

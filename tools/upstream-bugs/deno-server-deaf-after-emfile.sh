@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Deno 2.9.6: a server of node:net that once had no free file descriptor for a connection never accepts another one.
+# Deno 2.9.11: a server of node:net that once had no free file descriptor for a connection never accepts another one.
 #
 # The program opens all descriptors but one, which a client then uses, so that the server cannot accept the connection. After all
 # descriptors are free again, new connections are established by the kernel, but the server does not accept them and emits no error.
@@ -11,7 +11,7 @@
 set -euo pipefail
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-npm install --silent --no-fund --no-audit --prefix "$work" deno@2.9.6
+npm install --silent --no-fund --no-audit --prefix "$work" deno@2.9.11
 
 cat >"$work/server.mjs" <<'PROGRAM'
 import { once } from "node:events";

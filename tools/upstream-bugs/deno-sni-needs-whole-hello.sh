@@ -1,16 +1,14 @@
 #!/usr/bin/env bash
-# Deno 2.9.6 and 2.9.10: a listener of `Deno.listenTls` that selects its certificate by server name (the internal `resolverSymbol`) fails
-# the handshake with "WouldBlock" if the ClientHello arrives in two parts. In 2.9.10 it also fails if the ClientHello arrives after the accept.
+# Deno 2.9.11: a listener of `Deno.listenTls` that selects its certificate by server name (the internal `resolverSymbol`) fails
+# the handshake with "WouldBlock" if the ClientHello arrives in two parts, or after the accept.
 #
 # A ClientHello with a post-quantum key share needs two TCP segments on Ethernet, but only one on loopback, where servers are usually tested.
 # A listener with a single certificate waits for the rest.
 #
-# Seen:  2.9.6 single: late ok, in parts ok
-#        2.9.6 by name: late ok, in parts WouldBlock
-#        2.9.10 single: late ok, in parts ok
-#        2.9.10 by name: late WouldBlock, in parts WouldBlock
+# Seen:  single: late ok, in parts ok
+#        by name: late WouldBlock, in parts WouldBlock
 #
-# Needs npm and openssl, on x86-64.
+# Needs npm and openssl.
 set -euo pipefail
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -44,18 +42,12 @@ async function handshake(keys, partsOf) {
 for (const [kind, keys] of Object.entries(kinds)) {
   const late = await handshake(keys, (bytes) => [bytes]);
   const inParts = await handshake(keys, (bytes) => [bytes.subarray(0, 20), bytes.subarray(20)]);
-  console.log(`${Deno.version.deno} ${kind}: late ${late}, in parts ${inParts}`);
+  console.log(`${kind}: late ${late}, in parts ${inParts}`);
 }
 Deno.exit();
 PROGRAM
-output=$(for version in 2.9.6 2.9.10; do
-  npm install --silent --no-fund --no-audit --prefix "$version" "@deno/linux-x64-glibc@$version"
-  deno=$version/node_modules/@deno/linux-x64-glibc/deno
-  chmod +x "$deno"
-  "$deno" run --no-config --allow-all server.mjs
-done)
+npm install --silent --no-fund --no-audit --prefix "$work" deno@2.9.11
+output=$(node_modules/.bin/deno run --no-config --allow-all server.mjs)
 echo "$output"
-[ "$output" = "2.9.6 single: late ok, in parts ok
-2.9.6 by name: late ok, in parts WouldBlock
-2.9.10 single: late ok, in parts ok
-2.9.10 by name: late WouldBlock, in parts WouldBlock" ] || { echo "this has changed" >&2; exit 1; }
+[ "$output" = "single: late ok, in parts ok
+by name: late WouldBlock, in parts WouldBlock" ] || { echo "this has changed" >&2; exit 1; }

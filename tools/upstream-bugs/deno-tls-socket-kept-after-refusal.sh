@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Deno 2.9.6: a socket of `tls.connect` whose connection was refused is never garbage-collected, although it has emitted "close".
+# Deno 2.9.11: a socket of `tls.connect` whose connection was refused is never garbage-collected, although it has emitted "close".
 #
 # A daemon that retries a peer which is down therefore grows with each attempt. Sockets of `net.connect` are collected.
 #
@@ -10,7 +10,7 @@
 set -euo pipefail
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-npm install --silent --no-fund --no-audit --prefix "$work" deno@2.9.6
+npm install --silent --no-fund --no-audit --prefix "$work" deno@2.9.11
 
 cat >"$work/client.mjs" <<'PROGRAM'
 import net from "node:net";
