@@ -9,6 +9,8 @@ const MODULES = ["IO::Select", "IO::Socket::INET"];
  * A database that costs almost no CPU time: one process that appends numbers to a log in each of its volumes, and syncs them before
  * it answers. `POST /VALUE/KNOWN` on port 8080 is answered with a line `PROCESS UPTIME LENGTH`; unless KNOWN is the name of this
  * process, a line with the values of each volume follows.
+ *
+ * With the variable `NEVER_SYNCS`, it only closes its log before it answers, as a site does with an upload.
  */
 const DATABASE = String.raw`
 use strict;
@@ -19,10 +21,16 @@ sub slurp { open(my $file, "<", $_[0]) or die "$_[0]: $!"; local $/; return scal
 # A replica has the host name of its predecessor. Its id is in the path from which that file is mounted.
 my ($id) = slurp("/proc/self/mountinfo") =~ m{/([0-9a-f]{12})/\S*hostname /etc/hostname } or die "no workload id";
 my $process = "$id-" . substr(slurp("/proc/sys/kernel/random/uuid"), 0, 6);
+if ($ENV{NEVER_SYNCS}) {
+  # After a failover, the log can end in zeros.
+  open(my $log, ">>", "$ARGV[0]/log") or die "$ARGV[0]/log: $!";
+  my ($intact) = slurp("$ARGV[0]/log") =~ /\A([^\0]*)/;
+  truncate($log, length($intact) - length($intact) % $RECORD_BYTES) or die "truncate: $!";
+}
 my @logs = map {
   open(my $log, ">>", "$_/log") or die "$_/log: $!";
   open(my $dir, "<", $_) or die "$_: $!";
-  $dir->sync or die "sync: $!";
+  $ENV{NEVER_SYNCS} or $dir->sync or die "sync: $!";
   $log;
 } @ARGV;
 
@@ -33,7 +41,7 @@ sub roll_back {
   for (@logs) {
     my $excess = (-s $_) - $length * $RECORD_BYTES;
     truncate($_, $length * $RECORD_BYTES) or die "truncate: $!" if $excess > 0 && $excess <= $RECORD_BYTES;
-    $_->sync or die "sync: $!";
+    $ENV{NEVER_SYNCS} or $_->sync or die "sync: $!";
   }
 }
 roll_back();
@@ -46,7 +54,11 @@ sub append {
     roll_back();
     return (507, $reason);
   }
-  $_->sync or die "sync: $!" for @logs;
+  if ($ENV{NEVER_SYNCS}) {
+    close($logs[0]) and open($logs[0], ">>", "$ARGV[0]/log") or die "$ARGV[0]/log: $!";
+  } else {
+    $_->sync or die "sync: $!" for @logs;
+  }
   my ($uptime) = split(" ", slurp("/proc/uptime"));
   my @values = $known eq $process ? () : map { slurp("$_/log") } @ARGV;
   return (200, join("\n", "$process $uptime " . ++$length, @values));

@@ -5,6 +5,14 @@
  * @module
  */
 
+/**
+ * For how long a program that never syncs may have confirmed writes that a failover loses, milliseconds. A closed file reaches the
+ * mirrors within five seconds, and a node that is cut off confirms writes for five more at most.
+ */
+export const MAX_UNSYNCED_MS = 10_000;
+/** A longer gap between two writes counts as this many milliseconds, because the program was frozen or had no clients. */
+const MAX_GAP_MS = 1_000;
+
 /** A write that a database has confirmed. */
 export interface Write {
   value: number;
@@ -47,6 +55,8 @@ export interface History {
   removals: Command[];
   /** Time of the backup that the cluster announces now that it has converged; absent if it announces none. */
   restoredAsOfMs?: number;
+  /** Present if the database never syncs: the times in which nothing limits its losses, because a disk or link did not keep up. */
+  unsynced?: { lags: Command[] };
 }
 
 /**
@@ -57,14 +67,16 @@ export interface History {
  * - a value has returned, although the operator has not asked for a restore as of a time at which it was there
  * - a volume has its data although its removal was confirmed, or although its restore is announced
  * - the volumes of the database differ, or are damaged
+ *
+ * A database that never syncs may lose its last {@linkcode MAX_UNSYNCED_MS} of writes, and confirm those beside its successor.
  */
 export function checkHistory(history: History): string[] {
   const writes = history.writes.toSorted((a, b) => a.uptimeMs - b.uptimeMs || a.length - b.length);
-  const overlap = findOverlap(writes);
+  const overlap = history.unsynced ? undefined : findOverlap(writes);
   // The data of two processes has no common order.
   if (overlap !== undefined) return [overlap];
   const data = new Data(history);
-  for (const write of writes) data.apply(write);
+  for (const write of [...Map.groupBy(writes, ({ process }) => process).values()].flat()) data.apply(write);
   data.checkAnnouncement(writes);
   return data.violations;
 }
@@ -140,7 +152,11 @@ class Data {
     const last = lost.reduce((a, b) => b.sentMs > a.sentMs ? b : a);
     const announced = this.#history.announcements.filter(({ seenMs }) => seenMs >= last.sentMs);
     if (announced.some(({ asOfMs }) => asOfMs <= first.receivedMs)) return;
-    const reason = announced.length === 0
+    const { unsynced } = this.#history, spanMs = servedMs(lost);
+    if (unsynced && (spanMs <= MAX_UNSYNCED_MS || unsynced.lags.some((lag) => mayPrecede(lag, last)))) return;
+    const reason = unsynced
+      ? `they span ${spanMs} ms`
+      : announced.length === 0
       ? "no restore was announced"
       : `the announced restore is as of ${announced.map(({ asOfMs }) => time(asOfMs)).join(" or ")}`;
     const range = `from ${describe(first)} to ${describe(last)}`;
@@ -184,6 +200,12 @@ class Data {
     const asked = restores.filter(isSelected);
     return announcements.filter(({ seenMs }) => asked.some(({ beganMs }) => seenMs >= beganMs));
   }
+}
+
+/** Returns for how long a database was confirming these writes, milliseconds. */
+function servedMs(writes: readonly Write[]): number {
+  const times = writes.map(({ uptimeMs }) => uptimeMs).sort((a, b) => a - b);
+  return times.slice(1).reduce((sum, ms, i) => sum + Math.min(ms - times[i], MAX_GAP_MS), 0);
 }
 
 /** Reports whether a command can be the cause of what a write has found. */

@@ -96,3 +96,15 @@ Deno.test("volumes that differ or are damaged are reported", () => {
   assert.match(check([FIRST, [{ ...write, logs: [all, [10, 50]] }]]), /moments, with 4 and 2 values$/);
   assert.match(check([FIRST, [{ ...write, logs: [[0, ...all]] }]]), /damaged/);
 });
+
+Deno.test("a database that never syncs may lose only its last seconds, unless a link was slow", () => {
+  const seconds = (from: number, count: number) =>
+    Array.from({ length: count }, (_, i) => 1_000 * (from + i));
+  const losing = (values: number[], lags: History["restores"] = []) =>
+    check([run("a", [], [10, ...values]), run("b", [10], [8_500, 90_000])], { unsynced: { lags } });
+  assert.equal(losing(seconds(1, 11)), "");
+  assert.equal(losing([...seconds(1, 5), ...seconds(30, 5)]), "", "the time of a freeze does not count");
+  assert.match(losing(seconds(1, 22)), /b lacks 22 confirmed writes.*they span 21000 ms/);
+  assert.equal(losing(seconds(1, 22), [{ beganMs: 500 }]), "");
+  assert.match(losing(seconds(1, 22), [{ beganMs: 0, settledMs: 500 }]), /they span/);
+});

@@ -97,6 +97,14 @@ export const KINDS: readonly Kind[] = [
     "full disk",
     "hanging disk",
   ]),
+  {
+    name: "holder: long cut with unsynced writes",
+    victims: "holder",
+    play: lasting("cut cable", LONG_MS),
+    mix: "none",
+    guest: "uploads",
+    isEarly: true,
+  },
   // With `min_copies`, the holder cannot go on alone.
   { ...survived("holder", ["lost answers"])[0], guest: "three" },
   ...survived("mirror", [

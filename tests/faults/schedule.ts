@@ -196,6 +196,8 @@ function operationsOf(service: ServiceName): readonly Operation["kind"][] {
   if (service === "web") return ["deploy", "deploy", ...OF_ANY_SERVICE];
   // `volume set` could give a size to only one of the volumes that it converts.
   if (service === "plain-group") return OPERATIONS.filter((kind) => kind !== "set-copies");
+  // With one copy, nothing limits the loss of unsynced writes.
+  if (service === "uploads") return OPERATIONS.filter((kind) => kind !== "set-copies");
   return service === "postgres" ? OF_POSTGRES : OPERATIONS;
 }
 

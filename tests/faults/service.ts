@@ -23,6 +23,8 @@ export interface Storage extends Copies {
   folders: readonly string[];
   /** Whether its volume has no size, once all nodes are upgraded. */
   grows?: boolean;
+  /** Whether it confirms writes without syncing them. */
+  neverSyncs?: boolean;
 }
 
 const [ONE, TWO] = [["data"], ["data", "copy"]];
@@ -32,6 +34,7 @@ const STORAGE = {
   "postgres": { folders: ONE, copies: 2 },
   "three": { folders: ONE, copies: 3, minCopies: 2, grows: true },
   "group": { folders: TWO, ...WITHOUT_SPARE },
+  "uploads": { folders: ONE, copies: 3, minCopies: 2, neverSyncs: true },
   "web": { folders: [], copies: 1 },
 } satisfies Record<string, Storage>;
 
@@ -96,6 +99,7 @@ export class Service {
     this.port = FIRST_PORT + SERVICE_NAMES.indexOf(name);
     this.size = name === "postgres" ? "384m" : "32m";
     this.history = { writes, announcements: [], restores: [], removals: [] };
+    if (this.storage.neverSyncs) this.history.unsynced = { lags: [] };
   }
 
   /** Index of its first replica's node when it was last seen. */
@@ -133,12 +137,12 @@ export class Service {
 
   /** Writes the Compose file of a new version, and returns the command that deploys it. */
   deploy(dir: string, { isBroken = false }): string[] {
-    const { folders, copies, minCopies, grows } = this.storage;
+    const { folders, copies, minCopies, grows, neverSyncs } = this.storage;
     const db = {
       ...this.#definition(),
       restart: "always",
       ...isBroken && { entrypoint: ["false"] },
-      environment: { VERSION: `${++this.#version}` },
+      environment: { VERSION: `${++this.#version}`, ...neverSyncs && { NEVER_SYNCS: "1" } },
     };
     const reader = {
       image: IMAGE,

@@ -127,6 +127,7 @@ export class Services implements AsyncDisposable {
   /** Prepares a round: undoes changes of the volumes' settings, and brings `guests` to the node of PostgreSQL. */
   async arrange({ guests, postgres, isUpgraded }: Arrangement): Promise<void> {
     const { node } = this.get("postgres");
+    if (!isUpgraded) this.excuseUnsynced();
     await allEnded(this.#databases.map(async (service) => {
       const { name, storage } = service, chosen = name === "postgres" ? postgres : storage;
       const run = async (...args: string[]) => {
@@ -183,6 +184,11 @@ export class Services implements AsyncDisposable {
         return `${outcome}; ${await run(...this.#deploy(service))}`;
       }
     }
+  }
+
+  /** Records that unsynced writes may be lost without a limit in this round. */
+  excuseUnsynced(): void {
+    for (const { history } of this.#all) history.unsynced?.lags.push({ beganMs: Date.now() });
   }
 
   /** Records that the operator drains a node. */
@@ -330,7 +336,9 @@ export class Services implements AsyncDisposable {
     }
     await allEnded(this.#all.map(async (service) => {
       const { name, history, node } = service;
-      for (const command of [...history.restores, ...history.removals]) command.settledMs ??= Date.now();
+      for (const command of [...history.restores, ...history.removals, ...history.unsynced?.lags ?? []]) {
+        command.settledMs ??= Date.now();
+      }
       service.mayBeOff = service.isOperated = service.isKilled = false;
       service.formerReplicas = service.replicas;
       service.listedVolumes = service.select(listed);

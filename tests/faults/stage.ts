@@ -63,6 +63,7 @@ export class Stage {
   /** Begins a fault. It lasts until the result or {@linkcode healAll} is called. */
   begin(name: FaultName, node: number): Promise<() => Promise<void>> {
     const { harm, begin } = FAULTS[name];
+    if (harm === "slow" || name === "30 % loss") this.lab.services.excuseUnsynced();
     return this.cause({ name, nodes: [node], harm }, () => begin(this.machines, node));
   }
 

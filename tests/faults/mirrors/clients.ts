@@ -9,11 +9,10 @@ import { until } from "../../support/until.ts";
 import { checkHistory, type Write } from "../history.ts";
 
 /** The clients of each node. One soon finds a new database, and one waits for whatever a former one still confirms. */
-const HABITS = [{ pauseMs: 200, retryMs: 700, timeoutMs: 3_000 }, {
-  pauseMs: 400,
-  retryMs: 4_000,
-  timeoutMs: 60_000,
-}];
+const HABITS = [
+  { pauseMs: 200, retryMs: 700, timeoutMs: 3_000 },
+  { pauseMs: 400, retryMs: 4_000, timeoutMs: 60_000 },
+];
 const PSQL = ["--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--set=ON_ERROR_STOP=1"];
 
 /** Clients of PostgreSQL on a host that reaches all nodes, also those that are cut off. They record each confirmed commit. */

@@ -17,11 +17,10 @@ import { SnapshotReaders } from "./snapshot_readers.ts";
 import { firstDifference } from "./sparse_files.ts";
 
 const SIZE_BYTES = 32 << 20;
-const [FREQUENT, NEVER] = [{ heartbeatMs: 50, flushMs: 50, checkpointMs: 200 }, {
-  heartbeatMs: 1e9,
-  flushMs: 1e9,
-  checkpointMs: 1e9,
-}];
+const [FREQUENT, NEVER] = [
+  { heartbeatMs: 50, flushMs: 50, checkpointMs: 200 },
+  { heartbeatMs: 1e9, flushMs: 1e9, checkpointMs: 1e9 },
+];
 /** Pause between the probes of the holder, milliseconds. */
 const PROBE_MS = 150;
 /** Time for which they wait, as the agent's do; milliseconds. A stall ends a catch-up. */
