@@ -118,6 +118,8 @@ export interface MirrorStatus {
   warnings: string[];
   /** Progress of each copy that is being resynced, from 0 to 1, by copy id. */
   progress: ReadonlyMap<string, number>;
+  /** While the volume has too few usable copies: why each of the others is unusable, by copy id. */
+  faults?: ReadonlyMap<string, string>;
   /**
    * The method by which the volume's writes are replicated to its copies, and why that method was chosen.
    * Absent while the volume is not mounted.

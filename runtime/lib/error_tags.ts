@@ -47,6 +47,8 @@ const TAGS = [
   "later-data",
   /** A rollback would weaken a protection of a route, and the client has not consented. */
   "weaker-routes",
+  /** A restore would lower a volume's `min_copies` for lack of room, and the client has not consented. */
+  "lower-minimum",
   /** An image that no administrator has loaded would get host privileges, and the client has not consented. */
   "untrusted-image",
   /** A spawn has failed although the workload's program had started, so the program may have written data. */

@@ -29,10 +29,12 @@ export const MIN_COPY_BYTES = 16 << 20;
 /** Maximum size of a volume copy, in bytes. */
 export const MAX_COPY_BYTES = 2 ** 43;
 /**
- * Fraction of the node's reserved disk space that mirrors must leave free. Mirrors may use the rest of the
- * reserve. A mirror that would go below this floor fails as if the disk were full.
+ * Fractions of the node's reserved disk space. Mirrors may use the reserve down to `MIRROR_FLOOR`. Below that, a
+ * mirror that grows quickly fails as if the disk were full. Below `MIRROR_LIMIT`, any mirror that grows fails.
  */
-export const MIRROR_FLOOR = 0.5;
+export const [MIRROR_FLOOR, MIRROR_LIMIT] = [0.5, 0.125];
+/** Period over which the growth of a copy on a nearly full disk is counted, in milliseconds. */
+export const GROWTH_WINDOW_MS = 600_000;
 /** How long a shutdown of the machine waits for a flush that is still making progress, in milliseconds. */
 export const SHUTDOWN_FLUSH_MS = 600_000;
 /**
@@ -151,6 +153,8 @@ export interface DataOptions {
   dataMode?: DataMode;
   /** Paths in the volume. `by-inode` falls back to `journaled` unless they {@linkcode Primary.areJournaled}. */
   journaledPaths?: readonly string[];
+  /** Whether the space of deleted files is first given back to the disks of all copies. */
+  trims?: boolean;
 }
 
 /** State of a mounted file system. */

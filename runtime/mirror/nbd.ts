@@ -7,7 +7,7 @@ import { BLOCK_BYTES, type BlockRange } from "./contract.ts";
 import type { Daemon, DaemonOption } from "./daemon.ts";
 
 const OPTION = { go: 7, structuredReply: 8, setMetaContext: 10 };
-const COMMAND = { read: 0, write: 1, flush: 3, trim: 4, blockStatus: 7 };
+const COMMAND = { read: 0, write: 1, flush: 3, trim: 4, writeZeroes: 6, blockStatus: 7 };
 const [FIXED_NEWSTYLE_NO_ZEROES, REPLY_ACK, REQUEST_MAGIC, SIMPLE_REPLY_MAGIC] = [
   3,
   1,
@@ -95,6 +95,11 @@ export class NbdClient implements Disposable {
     await Promise.all([this.#send(...requests), receive()]);
   }
 
+  /** Replaces a range of less than 2 GiB by a hole. Unlike a discard, this also passes QEMU 7.2's quorum driver. */
+  async zero({ first, count }: BlockRange): Promise<void> {
+    await this.#request(COMMAND.writeZeroes, { offset: first * BLOCK_BYTES, bytes: count * BLOCK_BYTES });
+  }
+
   async flush(): Promise<void> {
     await this.#request(COMMAND.flush, { bytes: 0 });
   }
@@ -167,9 +172,9 @@ export class NbdClient implements Disposable {
     }
   }
 
-  /** Sends an NBD request for `bytes` bytes at offset 0, and waits for the reply. */
-  async #request(command: number, { bytes }: { bytes: number }): Promise<void> {
-    await this.#send(encodeRequest(command, { bytes }));
+  /** Sends an NBD request for `bytes` bytes, and waits for the reply. */
+  async #request(command: number, { offset, bytes }: { offset?: number; bytes: number }): Promise<void> {
+    await this.#send(encodeRequest(command, { offset, bytes }));
     await this.#reply(command === COMMAND.read ? bytes : 0);
   }
 

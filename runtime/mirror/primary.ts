@@ -25,6 +25,7 @@ import {
 import type { ExemptDirectories } from "./exempt_directories.ts";
 import { FileSystem } from "./file_system.ts";
 import { Flusher } from "./flusher.ts";
+import { Daemon } from "./daemon.ts";
 import { FrontEnd } from "./front_end.ts";
 import { Heartbeat, heartbeatAgeMs } from "./heartbeat.ts";
 import { type Image, INODE_BYTES } from "./image.ts";
@@ -35,6 +36,8 @@ import { describePath, SLOW_IMAGE, slowPeer } from "./path/choice.ts";
 import { checkDaemon } from "./path/daemon_check.ts";
 import type { LoopMode } from "./path/loop_device.ts";
 import { SATURATED_BYTES } from "./path/saturation.ts";
+import { freeUnusedBlocks } from "./path/free_blocks.ts";
+import { NbdClient } from "./nbd.ts";
 import { Trimmer } from "./path/trimmer.ts";
 import { WriteRate } from "./path/write_rate.ts";
 import { openLink, type PeerLink } from "./peer_link.ts";
@@ -196,6 +199,7 @@ export class PrimaryStack implements Primary, Disposable {
         using scope = new AbortScope([signal, watch.signal]);
         const peerIds = peers.map(({ id }) => id);
         await untilAborted(this.#stamper.begin(identity, { peerIds, signal: scope.signal }), scope.signal);
+        if (options?.trims) await this.#freeUnusedBlocks(scope.signal);
         this.#checkpointAtMs = performance.now();
         await untilAborted(
           this.#fileSystem.mount(await this.#image.capacityBytes(), scope.signal, { loopMode, ...options }),
@@ -642,6 +646,13 @@ export class PrimaryStack implements Primary, Disposable {
         log.warn("cannot trim a volume", { dir, reason: reasonOf(error) });
       }
     }
+  }
+
+  /** Must precede the mount of the file system. These writes bypass the front end, which has no bitmaps yet. */
+  async #freeUnusedBlocks(signal: AbortSignal): Promise<void> {
+    const daemon = new Daemon(this.#context, (await this.#backs.current())!.name);
+    using client = await NbdClient.open(daemon, { name: "all", signal });
+    await freeUnusedBlocks(this.#image, { client, signal });
   }
 
   /**

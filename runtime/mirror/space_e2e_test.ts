@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { until } from "../../tests/support/until.ts";
 import { diskLevelOf } from "../kernel/disk_level.ts";
+import { sleep } from "../lib/async.ts";
 import { run } from "./context.ts";
 import { copyNodes } from "./testing/qemu_nodes.ts";
 import { FULL_SPEED } from "./testing/store_node.ts";
@@ -79,14 +80,32 @@ Deno.test("a volume that is larger than its disks takes only the space of its da
     await allocate();
   });
 
-  await t.step("a mirror leaves half of the reserve, without an agent and in a resync", async () => {
+  await t.step("a mount can give the space of deleted files back to all disks", async () => {
+    await primary.resync(b, FULL_SPEED);
+    await primary.serve([b]);
+    for (const name of ["before", "deleted", "after"]) await write(name, name === "deleted" ? 12 : 1);
+    const kept = () => Promise.all(["before", "after"].map((name) => Deno.readFile(`${a.data}/${name}`)));
+    const allTaken = () => Promise.all(nodes.map(async ({ copy }) => (await copy.usage()).allocatedBytes));
+    const [files, before] = [await kept(), await allTaken()];
+    await Deno.remove(`${a.data}/deleted`);
+    assert.ok(await primary.unmount());
+    await a.mount([b], { trims: true });
+    for (const [at, bytes] of (await allTaken()).entries()) assert.ok(bytes < before[at] - 10 * MIB);
+    assert.deepEqual([await kept(), await primary.compare(b, FULL_SPEED)], [files, []]);
+    await primary.serve([]);
+  });
+
+  await t.step("below half of the reserve, a mirror grows only a little, without an agent too", async () => {
     b.restartAgent({ diskReserve: 0.8 });
     await primary.resync(b, FULL_SPEED);
     await primary.serve([b]);
     const { free, total } = await diskLevelOf(disk);
     await run(["fallocate", "-l", String(Math.floor(free.bytes - 0.4 * total.bytes) - MIB), `${disk}/other`]);
+    await write("small", 3);
+    await sleep(1_000);
+    assert.deepEqual(await b.copy.mirror.state(), { kind: "open" });
     await Promise.all([
-      write("first", 10),
+      write("first", 20),
       until("the export stops", async () => (await b.copy.mirror.state()).kind === "failed")
         .finally(() => primary.serve([])),
     ]);

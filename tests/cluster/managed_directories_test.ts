@@ -1,13 +1,14 @@
 import assert from "node:assert/strict";
 import { RootAccess } from "../../agent/node/root_access.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
+import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { Allowlist } from "../../runtime/access/allowlist.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { removeWithMounts } from "../support/containerd.ts";
 import { until } from "../support/until.ts";
 import { startMountingNodes } from "./mounting_nodes.ts";
 import { write } from "../support/write_file.ts";
-import { startNodes, type TestNode } from "./nodes.ts";
+import { clientOf, startNodes, type TestNode } from "./nodes.ts";
 import { UnsyncedWriter } from "./unsynced_writer.ts";
 
 /** Mirrors in memory have no file system to mount. */
@@ -82,11 +83,10 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
       await cli("up --copies 2 --yes", { code: 1, isRoot: false }),
       /only root on its node can convert/,
     );
-    assert.deepEqual([
-      await site.covered(),
-      new Allowlist(n1).list().stored,
-      n1.running.volumeRecords.holders(),
-    ], [[], [], []]);
+    assert.deepEqual(
+      [await site.covered(), new Allowlist(n1).list().stored, n1.running.volumeRecords.holders()],
+      [[], [], []],
+    );
   });
 
   await step(
@@ -191,7 +191,8 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
     const [, path] = /is stored, but it lacks the files in (\S+)\.$/m.exec(
       await blog.cli("backup", refused),
     )!;
-    assert.equal(JSON.parse(await blog.cli("backup list --json")).length, 1);
+    await assert.rejects(clientOf(n1, AppService).backup({ application: "blog" }), /is stored, but it lacks/);
+    assert.equal(JSON.parse(await blog.cli("backup list --json")).length, 2);
     await blog.cli(`up --yes --exclude-folder ${path}`);
     await blog.cli("backup");
     await blog.cli("down --volumes");
@@ -217,10 +218,10 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
     const output = await other.cli(MANAGE);
     assert.match(output, /^! report mounts the live files that site has/m);
     assert.match(output, /ties it to its node.*make it a service of site/);
-    assert.deepEqual([await other.covered(), other.mounts()], [[`${other.cwd}/jobs`], [
-      "/in bind",
-      "/jobs volume",
-    ]]);
+    assert.deepEqual(
+      [await other.covered(), other.mounts()],
+      [[`${other.cwd}/jobs`], ["/in bind", "/jobs volume"]],
+    );
   });
 
   for (const [name, wasRunning] of [["fresh", false], ["running", true]] as const) {
@@ -269,9 +270,8 @@ Deno.test("a folder for which the disk has no room is refused, and nothing chang
     await site.cli(MANAGE, { code: 1 }),
     /^hypercore: .* MiB are free; free some space, or leave out \S+site .*--exclude-folder$/m,
   );
-  assert.deepEqual([
-    await site.covered(),
-    new Allowlist(node).list().stored,
-    node.running.volumeRecords.holders(),
-  ], [[], [], []]);
+  assert.deepEqual(
+    [await site.covered(), new Allowlist(node).list().stored, node.running.volumeRecords.holders()],
+    [[], [], []],
+  );
 });

@@ -67,7 +67,7 @@ export class MirroredShop implements AsyncDisposable {
       () =>
         this.nodes.every(({ running }) =>
           running.cluster.core.nodes().filter(({ life, header }) => life === "live" && header).length ===
-            this.nodes.length
+          this.nodes.length
         ),
     );
     return node;
@@ -127,9 +127,9 @@ export class MirroredShop implements AsyncDisposable {
       .map(({ nodeName }) => nodeName);
   }
 
-  /** Writes a file with this name and content as the database would, and resolves once that is confirmed. */
-  async commit(node: TestNode, row: string): Promise<void> {
-    Deno.writeTextFileSync(`${dataPath(node)}/${row}`, row);
+  /** Writes a file with this name, which is also its default content, as the database would, and resolves once that is confirmed. */
+  async commit(node: TestNode, row: string, content = new TextEncoder().encode(row)): Promise<void> {
+    Deno.writeFileSync(`${dataPath(node)}/${row}`, content);
     await this.blocksOf(node).sync();
   }
 
@@ -151,16 +151,24 @@ export class MirroredShop implements AsyncDisposable {
     };
   }
 
-  /** Cuts off a node for good, and spares the others the seconds in which gossip would detect that. */
-  fail(node: TestNode): void {
-    this.cutOff(node);
+  /** Like {@linkcode cutOff}, but spares the others the seconds in which gossip would detect that. */
+  fail(node: TestNode): () => Promise<void> {
+    const heal = this.cutOff(node), stubs = new DisposableStack();
     const others = this.nodes.filter((other) => other !== node), { nodeId } = node.identity;
     for (const { running: { cluster: { membership } } } of others) {
       const members = membership.members.bind(membership);
       const failed = { ...members().get(nodeId)!, status: "failed" } as const;
       membership.members = () => new Map(members()).set(nodeId, failed);
       membership.membersChanged();
+      stubs.defer(() => {
+        membership.members = members;
+        membership.membersChanged();
+      });
     }
+    return () => {
+      stubs.dispose();
+      return heal();
+    };
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

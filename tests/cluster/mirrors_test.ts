@@ -28,7 +28,7 @@ Deno.test("copies without enough nodes or their package are refused, and change 
     (await clientOf(node, VolumeService).list({})).volumes.map((each) => each.wantedCopies);
   await assert.rejects(
     mirrors.setDefault({ copies: 2 }),
-    /requires 3 reachable nodes, and the cluster has 1/,
+    /requires 3 nodes, and the cluster has 1/,
   );
   await assert.rejects(spawn(2), /its node cannot store a copy: qemu-storage-daemon is missing/);
   assert.deepEqual(await wanted(), []);
@@ -67,11 +67,10 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
     full.add(mirror.name);
     assert.match(await awaitCopies(), new RegExp(`^node "${mirror.name}" lacks image "db:1".*disk is full$`));
     const [{ nodeId: lostNodeId, workload: { id, sourceRequest } }] = holder.running.cluster.core.list();
-    const start = mirror.running.placement.local.start({ ...sourceRequest!, health: undefined }, {
-      id,
-      generation: 2,
-      lostNodeId,
-    });
+    const start = mirror.running.placement.local.start(
+      { ...sourceRequest!, health: undefined },
+      { id, generation: 2, lostNodeId },
+    );
     await assert.rejects(start, /the disk is full/);
     assert.ok(shop.runsOn(holder));
     full.clear();

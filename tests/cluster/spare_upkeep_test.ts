@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { CopyFiles } from "../../agent/storage/mirrors/copy_files.ts";
+import { CopyNodes } from "../../agent/storage/mirrors/copy_nodes.ts";
 import { amend, keepInSync } from "../../agent/storage/mirrors/core/steps.ts";
 import { copiesOf, minCopiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
@@ -84,8 +85,14 @@ Deno.test("the defaults give way to a restore, a full disk and node lost", async
   await shop.commit(holder, "replaced");
   let added: TestNode;
 
-  await step("a restore for which no other node has room lowers it until they have", async () => {
+  await step("a restore for which no other node has room asks, and lowers it until they have", async () => {
     for (const node of [mirror, voter]) shop.blocksOf(node).lacking = "no room";
+    const refused = await run(voter, "backup restore shop");
+    assert.match(refused.text, /no other node has room .*n\d: no room.*--yes.* min_copies falls to 1/);
+    assert.deepEqual(
+      [refused.code, minCopiesOf(valueOn(holder)), shop.rows(holder)],
+      [1, 2, ["replaced", "saved"]],
+    );
     assert.match(await ok(holder, "backup restore shop --yes"), /warning: .*LOWERED from 2 to 1/);
     assert.deepEqual([shop.runsOn(holder), shop.rows(holder)], [true, ["saved"]]);
     for (const node of [mirror, voter]) shop.blocksOf(node).lacking = undefined;
@@ -168,11 +175,96 @@ Deno.test("the defaults hold during a drain, and give way to the restore of a de
     await ok(primary, "down shop");
     await ok(primary, `volume remove ${VOLUME}`);
     for (const node of others) shop.blocksOf(node).lacking = "no room";
+    assert.match(await cli(primary, "backup restore shop"), /fewer than three nodes have room.*--yes/);
+    assert.equal(valueOn(primary).holder, "");
     assert.match(
       await ok(primary, "backup restore shop --yes"),
       /had been deleted.*warning: .*LOWERED from 2 to 1/,
     );
     assert.deepEqual([minCopiesOf(valueOn(primary)), shop.rows(primary)], [1, ["last", "saved"]]);
+  });
+});
+
+Deno.test("the defaults hold when the mirrors fill up, and while a node is away", async (t) => {
+  const step = async (name: string, fn: () => Promise<void>) => assert.ok(await t.step(name, fn));
+  await using shop = new MirroredShop();
+  shop.minCopies = 0;
+  const { holder, mirror, voter } = await shop.start();
+
+  await step("a workload is stopped if it uses up the reserve of both mirrors", async () => {
+    const { prototype, prototype: { room } } = CopyFiles;
+    using stubs = new DisposableStack();
+    stubs.defer(() => void (prototype.room = room));
+    const { copyId } = valueOn(holder);
+    prototype.room = async function (id) {
+      const found = await room.call(this, id);
+      return id === copyId ? found : { ...found, roomBytes: 0, reserveBytes: 4 << 20 };
+    };
+    const workload = () => holder.running.cluster.core.list()[0].workload;
+    let count = 0;
+    await until("it is stopped", async () => {
+      const bytes = new Uint8Array(1 << 20).fill(1);
+      if (count < 4) await shop.commit(holder, `import${count++}`, bytes);
+      return workload().status === "failed";
+    });
+    assert.match(workload().reason, /filling the disk of node "n\d", where a copy of volume "shop_pg" takes/);
+    assert.equal(shop.inSync(holder).length, 3);
+    stubs.dispose();
+    await ok(holder, "restart shop");
+    assert.ok(shop.runsOn(holder));
+  });
+
+  await step("the copies that cannot be used are listed with their reasons", async () => {
+    using stubs = new DisposableStack();
+    const { prototype, prototype: { requireSpace } } = CopyNodes;
+    stubs.defer(() => void (prototype.requireSpace = requireSpace));
+    prototype.requireSpace = ({ nodeName }) => Promise.reject(new Error(`no room on ${nodeName}`));
+    await shop.blocksOf(holder).abort(valueOn(holder).copyId);
+    const listed = await until("the mount fails", async () => {
+      const text = await cli(holder, "volume list");
+      return text.includes("min_copies requires (") ? text : undefined;
+    });
+    for (const { name } of [mirror, voter]) {
+      assert.ok(listed.includes(`${name} failed`) && listed.includes(`${name}: no room on ${name}`), listed);
+    }
+    stubs.dispose();
+    await shop.untilProtected();
+  });
+
+  const [, backupNode] = /on (n\d)/.exec(await ok(holder, "backup shop"))!;
+  const [away, staying] = mirror.name === backupNode ? [mirror, voter] : [voter, mirror];
+  const heal = shop.fail(away);
+  await until("its copy is dropped", async () => {
+    await shop.commit(holder, "on two copies");
+    return shop.inSync(holder).length === 2;
+  });
+
+  await step("a backup goes to the remaining node", async () => {
+    assert.match(await ok(holder, "backup shop"), new RegExp(`shop_pg on ${staying.name}`));
+  });
+
+  await step("volume set succeeds, unless the minimum needs the node", async () => {
+    await ok(holder, `volume set ${VOLUME} --size 32m`);
+    await ok(holder, `volume set ${VOLUME} --copies 2`);
+    await ok(holder, "volume default --copies 2");
+    assert.equal(minCopiesOf(valueOn(holder)), 2);
+    const refused = await cli(holder, `volume set ${VOLUME} --min-copies 3`);
+    assert.match(refused, new RegExp(`${away.name}: it is unreachable`));
+  });
+
+  await step("a new volume starts with the minimum 2, and gets its spare when the node returns", async () => {
+    const value = () => holder.running.volumeRecords.registers("blog_pg")[0];
+    const inSync = () => copiesOf(value()).filter(({ isInSync }) => isInSync).length;
+    await shop.deploy("db:1", "blog");
+    await until(
+      "it runs",
+      () =>
+        holder.running.cluster.core.replicas("blog").some(({ workload }) => workload.status === "running"),
+    );
+    await untilRecordsAgree([holder, staying]);
+    assert.deepEqual([minCopiesOf(value()), inSync()], [2, 2]);
+    await heal();
+    await until("it has its spare and three voters", () => inSync() === 3 && value().voters.length === 3);
   });
 });
 

@@ -54,6 +54,7 @@ export interface RestoreRequest extends OnBehalf, Source {
    */
   atMs?: number;
   acceptsUnknownImages?: boolean;
+  acceptsLowerMinimum?: boolean;
   client?: Principal;
 }
 
@@ -259,8 +260,14 @@ export class AppRestores {
    */
   async #carryOut(plan: RestorePlan, run: Run): Promise<RestoredInPlace> {
     const { restorePoint: { atMs }, replaced, stopped } = plan;
-    const { application, isOffsite, signal } = run;
-    const deleted = new DeletedVolumes(application, { ...this.#options, ...plan, atMs, isOffsite });
+    const { application, isOffsite, acceptsLowerMinimum = false, signal } = run;
+    const deleted = new DeletedVolumes(application, {
+      ...this.#options,
+      ...plan,
+      atMs,
+      isOffsite,
+      acceptsLowerMinimum,
+    });
     let preparing: Promise<void> | undefined;
     const prepare = () => preparing = stopped.stop(signal).then(() => deleted.recreate(plan.deleted, signal));
     try {
@@ -275,6 +282,7 @@ export class AppRestores {
       const { keptAs, problems, warnings } = await this.#options.inPlace.lead(primaries, {
         atMs,
         isOffsite,
+        acceptsLowerMinimum,
         sources: Object.fromEntries(replaced.map(({ id, sourceId }) => [id, sourceId])),
         skipsHealth: stopped.images().length > 0,
         onCopied: prepare,

@@ -16,6 +16,7 @@ export interface DeletedVolumesOptions {
   /** Time of the restore point, in milliseconds since the epoch. */
   atMs: number;
   isOffsite: boolean;
+  acceptsLowerMinimum: boolean;
   contexts: ReadonlyMap<string, BackupContext>;
   /**
    * The volumes of the restore point that still exist. `sourceId` is the volume's id in the restore point.
@@ -44,10 +45,11 @@ export class DeletedVolumes {
    * rethrown.
    */
   async recreate(volumes: readonly { id: string; name: string }[], signal: AbortSignal): Promise<void> {
-    const { recreate, recordSync, atMs, isOffsite } = this.#options;
+    const { recreate, recordSync, atMs, isOffsite, acceptsLowerMinimum } = this.#options;
     for (const { id, name } of volumes) {
       const nodeId = this.#nodeFor({ id, name });
-      const messages = await recreate({ id, name, atMs: BigInt(atMs), isOffsite }, { nodeId, signal });
+      const request = { id, name, atMs: BigInt(atMs), isOffsite, acceptsLowerMinimum };
+      const messages = await recreate(request, { nodeId, signal });
       this.problems.push(...messages.problems);
       this.warnings.push(...messages.warnings);
       this.recreated.push(name);

@@ -103,7 +103,8 @@ function nodesText(
   const others = (having.length > count ? having : able).filter((name) => !certain.includes(name)).sort();
   const missing = count - certain.length;
   if (missing <= 0) return listOf(certain.sort());
-  if (others.length <= missing) return listOf([...certain, ...others].sort());
+  const later = others.length < missing ? ", and later on another node" : "";
+  if (others.length <= missing) return listOf([...certain, ...others].sort()) + later;
   return [...certain.sort(), `${missing} of the nodes ${listOf(others)}`].join(" and on ");
 }
 

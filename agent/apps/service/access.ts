@@ -145,11 +145,11 @@ export function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         application: ownApplication,
         ...all("free", "services reruns areDependencies"),
       }),
-      rules(BackupAppRequestSchema, { application: ownApplication }),
+      rules(BackupAppRequestSchema, { application: ownApplication, acceptsUnprotectedPaths: "free" }),
       rules(ListAppBackupsRequestSchema, { application: ownApplication, offsite: "free" }),
       rules(RestoreAppRequestSchema, {
         application: ownApplication,
-        ...all("free", "atMs offsite acceptsUnknownImages"),
+        ...all("free", "atMs offsite acceptsUnknownImages acceptsLowerMinimum"),
       }),
       rules(AcknowledgeAppRequestSchema, { application: ownApplication }),
       rules(ListBuildsRequestSchema, { application: ownApplication }),

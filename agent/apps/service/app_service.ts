@@ -19,6 +19,7 @@ import type { AppHomeNodes } from "../home_node/app_home_nodes.ts";
 import type { AppStates } from "../status/app_states.ts";
 import type { DataImages } from "../versions/data_images.ts";
 import type { AppBackups } from "../backups/mod.ts";
+import { requireAllPaths } from "../backups/unprotected_paths.ts";
 import { checkAppName } from "../validation/check_application.ts";
 import {
   confirmRemoval,
@@ -326,11 +327,12 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       parseImage(request.imageRef);
       return options.imageUpdates.pull(request, optionsOf(context));
     },
-    async backup({ application }, context) {
+    async backup({ application, acceptsUnprotectedPaths }, context) {
       const { folders, unprotectedPaths, warnings, ...restorePoint } = await backups.backUp(
         application,
         optionsOf(context),
       );
+      if (!acceptsUnprotectedPaths) requireAllPaths(application, unprotectedPaths);
       return {
         moment: { ...restorePoint, atMs: BigInt(restorePoint.atMs) },
         folders,
@@ -357,12 +359,13 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         coveredFolders: backups.coveredFolders(application),
       };
     },
-    async restore({ application, atMs, offsite, acceptsUnknownImages }, context) {
+    async restore({ application, atMs, offsite, acceptsUnknownImages, acceptsLowerMinimum }, context) {
       const restored = await backups.restore(application, {
         ...optionsOf(context),
         atMs: Number(atMs) || undefined,
         isOffsite: offsite,
         acceptsUnknownImages,
+        acceptsLowerMinimum,
       });
       return { ...restored, atMs: BigInt(restored.atMs) };
     },

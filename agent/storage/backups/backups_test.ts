@@ -9,7 +9,7 @@ import type { Register, Update } from "../volumes/core/register.ts";
 import type { BackupPlace } from "./backup_records.ts";
 import { Backups, type BackupsOptions, LostPlaces, type LostPlacesOptions } from "./backups.ts";
 import { type Connect, takePart } from "./lockstep.ts";
-import { MAX_AHEAD_MS, REPLACE_PLACE_MS } from "./limits.ts";
+import { MAX_AHEAD_MS } from "./limits.ts";
 import type { CatalogChange } from "./repository_store.ts";
 import type { ResticRun } from "./restic.ts";
 import { VolumeRepositories, type VolumeRepositoriesOptions } from "./volume_repositories.ts";
@@ -244,11 +244,9 @@ Deno.test("backups move to another node if the disk of theirs is full", async ()
 
 Deno.test("a node that returns keeps its earlier backups, which its replacement lacks", async () => {
   const away = new Set<string>();
-  const { backups, stored, pass, silent } = scene(["n2"], new Set(), away);
+  const { backups, stored, silent } = scene(["n2"], new Set(), away);
   await backups.backUp("pg", signal);
   away.add("n2");
-  await assert.rejects(backups.backUp("pg", signal), /its backups are on "n2", which cannot be reached/);
-  pass(REPLACE_PLACE_MS);
   await backups.backUp("pg", signal);
   assert.deepEqual(stored(), { n2: ["1"], n3: ["3"] });
   away.clear();

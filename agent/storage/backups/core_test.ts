@@ -23,7 +23,7 @@ Deno.test("the newest backups are kept", () => {
   assert.equal(newestBackup({ backups }, 0), undefined);
 });
 
-Deno.test("backups stay on their nodes, and move only after a long absence of one", () => {
+Deno.test("backups stay on their nodes, and go to another if none of those is reachable", () => {
   const n2 = { nodeId: "2", nodeName: "n2", newestMs: 5 };
   const n3 = { nodeId: "3", nodeName: "n3", newestMs: 7 };
   const away = { ...n2, unreachableSinceMs: 100 };
@@ -33,11 +33,13 @@ Deno.test("backups stay on their nodes, and move only after a long absence of on
   assert.deepEqual(choose([n2, n3], 2), { used: ["3", "2"], surplus: [] });
   assert.deepEqual(choose([n2, n3], 1), { used: ["3"], surplus: ["2"] });
   assert.deepEqual(choose([away, n3], 2), { used: ["3"], surplus: [] });
-  assert.deepEqual(choose([away], 1), {
+  assert.deepEqual(choose([away], 1), { used: ["4"], surplus: [] });
+  assert.deepEqual(choose([away], 2), { used: ["4"], surplus: [] });
+  assert.deepEqual(choose([away, n3], 2, 100 + REPLACE_PLACE_MS), { used: ["3", "4"], surplus: [] });
+  assert.deepEqual(choosePlaces({ places: [away], others: [], stores: 1, nowMs: 100 }), {
     reason: 'its backups are on "n2", which cannot be reached',
     nodes: ["n2"],
   });
-  assert.deepEqual(choose([away], 1, 100 + REPLACE_PLACE_MS), { used: ["4"], surplus: [] });
   assert.deepEqual(choosePlaces({ places: [], others: [], stores: 1, nowMs: 0 }), {
     reason: 'no other node can be reached; a single machine needs "hypercore backup offsite set TARGET"',
   });

@@ -45,7 +45,8 @@ export interface InPlaceRestoresOptions {
 }
 
 /** The parameters of an in-place restore, as given by the coordinating node. See `RestoreTask`. */
-export interface InPlaceRequest extends Partial<Pick<RestoreTask, "isOffsite" | "skipsHealth" | "sources">> {
+export interface InPlaceRequest
+  extends Partial<Pick<RestoreTask, "isOffsite" | "skipsHealth" | "sources" | "acceptsLowerMinimum">> {
   atMs: number;
   /**
    * Called and awaited after all data has been copied, before any is replaced. If it throws, no data is
@@ -202,9 +203,13 @@ export class InPlaceRestores implements AsyncDisposable {
           : restorer.open(source, choice);
         restores.push({ register, ...await backup });
       }
-      await replacements.check(restores);
+      await replacements.check(restores, task);
       await barrier();
-      const replacement = { id, atMs, volumes: await replacements.stage(restores, { id, kept, signal }) };
+      const replacement = {
+        id,
+        atMs,
+        volumes: await replacements.stage(restores, { ...task, kept, signal }),
+      };
       await barrier();
       // Check again that the volumes can be replaced, because the other nodes in this restore may have taken
       // hours to copy their data.

@@ -43,7 +43,7 @@ export const MAX_BACKUP_WAIT_MS = 30_000;
  * next backup corrects it.
  */
 export const MAX_AHEAD_MS = 3_600_000;
-/** Grace period before an unreachable node that stores backups is replaced, in milliseconds. */
+/** Grace period before an unreachable node that stores backups is replaced, if another node stores them too, in milliseconds. */
 export const REPLACE_PLACE_MS = 3_600_000;
 /** Minimum interval between two prunes of a repository (removal of unused data), in milliseconds. */
 export const PRUNE_MS = 86_400_000;

@@ -1,7 +1,8 @@
 import type { RecreateVolumeRequest } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import { isVolumeName } from "../../../runtime/volumes/names.ts";
-import { PLAIN, settingsOf, wantsImage } from "../volumes/core/mirroring.ts";
+import { loweringRefusal, PLAIN, settingsOf, wantsImage } from "../volumes/core/mirroring.ts";
+import { hasDefaultMinimum } from "../volumes/core/spare.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { RestoreMessages } from "./in_place_restores.ts";
@@ -23,7 +24,7 @@ export interface RecreationOptions {
  * read or lacks copies. Throws `not-found` if the backup is gone, and `precondition` if the name is taken.
  */
 export async function recreateVolume(
-  { id, name, atMs, isOffsite }: Recreation,
+  { id, name, atMs, isOffsite, acceptsLowerMinimum }: Recreation,
   { registers, volumes, restorer, offsite, signal }: RecreationOptions,
 ): Promise<RestoreMessages> {
   if (!isVolumeName(name)) {
@@ -41,6 +42,11 @@ export async function recreateVolume(
   const latest = registers.records.registers(name).sort((a, b) => a.createdAtMs - b.createdAtMs).at(-1)
     ?.mirroring;
   const settings = wantedOf(latest) > wantedOf(own) ? latest : own;
+  const { mirrors } = volumes.copies;
+  const needsConsent = !acceptsLowerMinimum && hasDefaultMinimum(settings) && (settings!.minCopies ?? 0) > 1;
+  if (needsConsent && await mirrors?.lacksRoomForSpare(backup.content.sizeBytes ?? 0)) {
+    throw loweringRefusal(name, "fewer than three nodes have room for its data");
+  }
   if (known !== undefined && settings === own) {
     // Reuse the volume's id, so that it keeps its backups and its mirror settings.
     await volumes.restores.revive({ ...backup, register: (await registers.read(known)).value });
@@ -50,8 +56,8 @@ export async function recreateVolume(
     const mirroring = settings && { ...PLAIN, ...settingsOf(settings) };
     await volumes.create(name, backup.content, { isImage: wantsImage(mirroring), mirroring });
   }
-  const { mirrors } = volumes.copies;
-  const lowered = await mirrors?.fitMinCopies([[name]], { keepsExplicit: true }) ?? [];
+  const lowered = await mirrors?.fitMinCopies(acceptsLowerMinimum ? [[name]] : [], { keepsExplicit: true }) ??
+    [];
   const problems = await volumes.restores.awaitReadable([name], signal);
   return { problems, warnings: [...lowered, ...await mirrors?.awaitCopies([name], signal) ?? []] };
 }

@@ -418,7 +418,7 @@ export interface ChosenPlaces {
 /**
  * Chooses the nodes that store the next backup, or returns the reason if none can. Prefers nodes with earlier
  * backups, because the new backup is incremental there. An unreachable node is replaced only after {@linkcode
- * REPLACE_PLACE_MS}. A node without free disk space (`full`) is replaced immediately if another is available.
+ * REPLACE_PLACE_MS}, unless no other node would get the backup. A node without free disk space (`full`) is replaced immediately if another is available.
  *
  * `others` lists further candidates in order of preference. `isMirror` returns whether a node can mirror the
  * first node's repository. By default, every node can.
@@ -450,7 +450,7 @@ export function choosePlaces(
   // back. They only fill the places that the reachable nodes leave open. Otherwise a reachable node with a
   // full disk would not be replaced.
   const awaitedStores = Math.min(awaited.length, Math.max(0, stores - reachable.length));
-  const missing = Math.max(0, stores - kept.length - awaitedStores);
+  const missing = Math.max(kept.length === 0 ? 1 : 0, stores - kept.length - awaitedStores);
   const used = [...kept, ...candidates.filter(isUsable).slice(0, missing)];
   if (used.length > 0) return { used, surplus: reachable.filter((id) => !used.includes(id)) };
   if (awaited.length === 0) return { reason: NO_OTHER_NODE };

@@ -53,7 +53,7 @@ Deno.test("a node loses its backups to another one only if its disk is full", as
   }
 });
 
-Deno.test("the next backup waits for an unreachable node, but not for a revoked one", async () => {
+Deno.test("the next backup goes to another node, and forgets only the backups on a revoked one", async () => {
   const places = new Set(["n2"]);
   let isRevoked = false;
   const repositories = new VolumeRepositories(fake<VolumeRepositoriesOptions>({
@@ -75,9 +75,10 @@ Deno.test("the next backup waits for an unreachable node, but not for a revoked 
   }));
   const volume = { id: "pg", name: "pg", createdAtMs: 1, workload: "", target: "" };
   const open = () => repositories.open(volume, DEFAULT_BACKUPS, new AbortController().signal);
-  await assert.rejects(open(), /its backups are on "n2", which cannot be reached/);
+  const chosen = async () => (await open()).places.map(({ nodeId }) => nodeId);
+  assert.deepEqual([await chosen(), [...places]], [["n3"], ["n2"]]);
   isRevoked = true;
-  assert.deepEqual((await open()).places.map(({ nodeId }) => nodeId), ["n3"]);
+  assert.deepEqual([await chosen(), [...places]], [["n3"], []]);
 });
 
 Deno.test("backups on a node that was replaced while it was away are kept until they expire", async () => {

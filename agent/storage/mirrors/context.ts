@@ -37,7 +37,7 @@ export interface MirrorContext {
   resyncs: ResyncOrder;
   manager: Pick<
     WorkloadManager,
-    "list" | "usersOf" | "interrupt" | "stopVolumeUsers" | "resumeUsers" | "awaitUsers"
+    "list" | "usersOf" | "interrupt" | "fail" | "stopVolumeUsers" | "resumeUsers" | "awaitUsers"
   >;
   apps: ServiceDependencies & VolumeWriters;
   takeoverQueue: TakeoverQueue;

@@ -110,6 +110,17 @@ export class Conversions {
     });
   }
 
+  /** Remounts the volume to give the space of its deleted files back to the disks. Its workloads are restarted. */
+  trim(): Promise<void> {
+    const { directories, note } = this.#context;
+    const { name } = this.#mount;
+    return this.#interrupt(async () => {
+      using _sealed = await directories.managedDirectories?.seal([name]);
+      await this.#withoutUsers(() => this.#remount(() => Promise.resolve(this.#mount.trimsNext = true)));
+      note(`volume "${name}" was mounted again, to give the space of its deleted files back`, name);
+    });
+  }
+
   /**
    * Remounts the volume before a workload is created, if the mount has a weaker ext4 data mode than the volume
    * needs. Does nothing if any workload may have files of the volume open.

@@ -4,7 +4,7 @@ import { CopyService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { SingleFlight } from "../../../runtime/lib/async.ts";
 import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { rangesOf } from "../../../runtime/mirror/resync/block_ranges.ts";
-import { MIRROR_FLOOR, type Peer } from "../../../runtime/mirror/contract.ts";
+import { MIRROR_FLOOR, MIRROR_LIMIT, type Peer } from "../../../runtime/mirror/contract.ts";
 import { decodeStamp } from "../../../runtime/mirror/stamp.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { Rendezvous } from "../../cluster/core/rendezvous.ts";
@@ -25,12 +25,14 @@ import { echoes, FULL_SIZES, SMALL_SIZES } from "../../cluster/peer/echo.ts";
 const MAX_REASONS = 3;
 /**
  * Fraction of a disk's reserved free space that may be counted as available when a resync is planned. An
- * existing mirror may use twice as much, which leaves it room to grow after the resync.
+ * existing mirror may use at least twice as much, which leaves it room to grow after the resync.
  */
 const RESYNC_SHARE = (1 - MIRROR_FLOOR) / 2;
 
 /** Whether a node can store a volume's copy. `unknown` if it does not respond, or its disk is failing. */
 export type Fit = "fits" | "refuses" | "unknown";
+
+type Member = ReturnType<ClusterCore["nodes"]>[number];
 
 export interface CopyNodesOptions {
   core: Pick<ClusterCore, "nodes" | "isMember">;
@@ -59,6 +61,12 @@ export class CopyNodes {
   /** Reports whether a node is live, and can write to its disk. */
   canStore(nodeId: string): boolean {
     return this.#live().some((node) => node.id === nodeId && !conditionsOf(node).includes("disk"));
+  }
+
+  /** Returns why a node cannot store anything now, or undefined if it can. */
+  faultOf(nodeId: string): string | undefined {
+    if (this.canStore(nodeId)) return undefined;
+    return this.isLive(nodeId) ? "it cannot write to its disk" : "it is unreachable";
   }
 
   /**
@@ -100,6 +108,12 @@ export class CopyNodes {
   /** Returns whether `node remove` is moving the data off a node. */
   isLeaving(nodeId: string): boolean {
     return this.#options.core.nodes().some((node) => node.id === nodeId && isBeingRemoved(node));
+  }
+
+  /** Returns the members that are not live. `stores` says whether one may store copies when it returns. */
+  absent(): { id: string; name: string; stores: boolean }[] {
+    return this.#members().filter(({ life }) => life !== "live")
+      .map(({ id, name, header }) => ({ id, name, stores: header?.tags.copies !== "no" }));
   }
 
   /** Returns the number of members that are not live, and that may store copies when they return. */
@@ -159,14 +173,15 @@ export class CopyNodes {
       else reasons.push(`${candidate.name}: ${reason}`);
     }
     if (chosen.length >= count) return chosen;
+    for (const { name, stores } of this.absent()) if (stores) reasons.push(`${name}: it is unreachable`);
     const why = reasons.length === 0 ? "; add a node" : ` (${reasons.slice(0, MAX_REASONS).join("; ")})`;
     throw new RuntimeError("precondition", `too few other nodes can store a copy${why}`);
   }
 
   /** Returns why a node cannot store a new copy of `neededBytes`, or "" if it can. */
   async refusal(nodeId: string, neededBytes: number): Promise<string> {
-    if (!this.canStore(nodeId)) return "it cannot write to its disk";
-    return await this.#probe({ nodeId }, { neededBytes }).then(({ refusal }) => refusal, reasonOf);
+    return this.faultOf(nodeId) ??
+      await this.#probe({ nodeId }, { neededBytes }).then(({ refusal }) => refusal, reasonOf);
   }
 
   /**
@@ -209,7 +224,7 @@ export class CopyNodes {
     // delete unused container images, which is slow, and mounting the volume waits for this response.
     const neededBytes = isInSync ? 0 : dataBytes;
     const { roomBytes = Infinity, reserveBytes } = await this.#probe({ id, nodeId }, { neededBytes, signal });
-    if (dataBytes <= roomBytes + (isInSync ? 1 - MIRROR_FLOOR : RESYNC_SHARE) * reserveBytes) return;
+    if (dataBytes <= roomBytes + (isInSync ? 1 - MIRROR_LIMIT : RESYNC_SHARE) * reserveBytes) return;
     throw new RuntimeError("exhausted", "its disk is too full for its copy; free space there, or add a node");
   }
 
@@ -267,15 +282,14 @@ export class CopyNodes {
     };
   }
 
-  /** Returns the members, with undefined for each that this agent has not heard of since it started. */
-  #members() {
+  /** Returns the members. Of those that this agent has not heard of since it started, only the names are known. */
+  #members(): (Partial<Member> & Pick<Member, "id" | "name">)[] {
     const { core, enrolled } = this.#options;
     const known = core.nodes().filter(({ id, kind, life }) =>
       kind === "hypercore" && (life !== "left" || core.isMember(id))
     );
-    const byId = new Map(known.map((node) => [node.id, node]));
-    const ids = new Set([...byId.keys(), ...enrolled.everyone.map(({ id }) => id)]);
-    return [...ids].filter((id) => !this.isRevoked(id)).map((id) => byId.get(id));
+    const byId = new Map([...enrolled.everyone, ...known].map((node) => [node.id, node]));
+    return [...byId.values()].filter(({ id }) => !this.isRevoked(id));
   }
 
   #live() {

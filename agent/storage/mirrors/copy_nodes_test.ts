@@ -8,7 +8,7 @@ Deno.test("a mirror that may stay in sync has enough space for a failover", asyn
   const { signal } = new AbortController(), copy = { id: "a", nodeId: "a", nodeName: "a" };
   const fits = (isInSync: boolean) =>
     Promise.all(
-      [20, 40, 60].map((dataBytes) =>
+      [20, 80, 90].map((dataBytes) =>
         nodes.requireSpace({ ...copy, isInSync }, { dataBytes, signal }).then(() => true, () => false)
       ),
     );

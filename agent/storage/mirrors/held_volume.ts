@@ -16,6 +16,7 @@ import { isNearlyFull } from "./core/growth.ts";
 import { amend, isPrimary, markSlow, raiseDefaultMinimum } from "./core/steps.ts";
 import { NoSpaceError } from "./fetch.ts";
 import { Repairs } from "./repairs.ts";
+import { ReserveWatch } from "./reserve_watch.ts";
 import { Sizing } from "./sizing.ts";
 import { BlockedWrites, StallWatch } from "./workload_states/stall_watch.ts";
 import { CopiesMissingError, VolumeMount } from "./volume_mount.ts";
@@ -66,6 +67,8 @@ const OLD_MOUNT_WARNING =
   "it is still mounted as version 0.4.0 did, so a failover can leave zeros in files that were not synced; " +
   'to mount it again, run "hypercore down" and "hypercore up" for its application, or move its workloads';
 
+type TaskName = "stalls" | "watch" | "slow" | "repair" | "reserve" | "track" | "upkeep" | "spare" | "compare";
+
 /**
  * A periodic task in the supervision of a mirrored volume. Runs of the same task never overlap, and no task
  * waits for another.
@@ -105,14 +108,13 @@ export class HeldVolume {
   defersMirrorsUntil: AbortSignal | undefined;
   readonly #context: MirrorContext;
   readonly #stalls: StallWatch;
-  readonly #tasks: Record<
-    "stalls" | "watch" | "slow" | "repair" | "track" | "upkeep" | "spare" | "compare",
-    Task
-  > = {
+  readonly #reserve: ReserveWatch;
+  readonly #tasks: Record<TaskName, Task> = {
     stalls: { everyMs: TICK_MS, work: () => this.#stalls.look(this.#tasks.watch.error) },
     watch: { everyMs: TICK_MS, work: () => this.#watch() },
     slow: { everyMs: TICK_MS, retryMs: MAINTENANCE_MS, work: () => this.#reportSlowCopies() },
     repair: { everyMs: TICK_MS, work: () => this.#mayRepair ? this.repairs.run() : undefined },
+    reserve: { everyMs: MAINTENANCE_MS, work: () => this.#reserve.stopIfFilling() },
     track: { everyMs: TRACK_MS, work: () => this.mount.trackWrites() },
     upkeep: { everyMs: MAINTENANCE_MS, retryMs: RETRY_MS, work: () => this.#keepUp() },
     spare: {
@@ -163,6 +165,7 @@ export class HeldVolume {
     this.#stalls = new StallWatch(context, this.mount);
     this.sizing = new Sizing(context, this);
     this.conversions = new Conversions(context, this);
+    this.#reserve = new ReserveWatch(context, this);
   }
 
   /** Whether this node is still the volume's primary, as far as it knows. */
@@ -194,6 +197,7 @@ export class HeldVolume {
       warnings: warnings.filter((each) => each !== undefined),
       progress: filling ? new Map([[filling.mirror.id, filling.ratio]]) : repairs.progress,
       dataPath: mount.dataPath,
+      faults: mount.faults,
     };
   }
 
@@ -329,7 +333,9 @@ export class HeldVolume {
     if (slow !== undefined) return problem(`${slow.nodeName} is too slow for its writes`);
     try {
       await repairs.complete({ signal });
-      if (awaitsMinimum) await mount.change(raiseDefaultMinimum(mount.primary));
+      if (awaitsMinimum) {
+        await mount.change(raiseDefaultMinimum(mount.primary, this.#context.nodes.awayCount()));
+      }
     } catch (error) {
       signal.throwIfAborted();
       return problem(repairs.problem ?? reasonOf(error));
@@ -380,6 +386,7 @@ export class HeldVolume {
     try {
       if (mount.copy.primary.isIdle() && performance.now() < this.#healthyUntilMs) return;
       this.#healthyUntilMs = 0;
+      this.#begin("reserve", this.#tasks.reserve);
       const state = await mount.dropFailedMirrors();
       this.hasDiskFailed = state?.kind === "disk-hangs" || (state?.kind === "disk-failed" && !state.isFull);
       if (state?.kind === "serving" && state.stalled.length === 0) {
@@ -577,6 +584,7 @@ export class HeldVolume {
     if (this.usage !== undefined && this.#mayRepair && !this.isLeaving) await this.sizing.review(this.usage);
     if (!this.#isBusy) await conversions.convertIfDue();
     if (!this.#isBusy) await conversions.remountIfShared();
+    if (!this.#isBusy) await this.#reserve.giveBack();
     this.#hasOldMount = await conversions.insufficientMode() === "of-0.4.0";
   }
 

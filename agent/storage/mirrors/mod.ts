@@ -294,6 +294,7 @@ function mirroredVolumes(
     vacate: (name) => held.vacate(name),
     images,
     fitMinCopies: (names, options) => settings.fitMinCopies(names, options),
+    lacksRoomForSpare: (dataBytes) => spares.hasTooFewNodes([{ dataBytes }], { reclaims: true }),
     async fitDefaults(groups) {
       for (const ids of groups) await spares.fit(ids.flatMap((id) => registers.records.get(id) ?? []));
     },

@@ -6,6 +6,7 @@ import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { type PassOptions, PeerError } from "../../../runtime/mirror/contract.ts";
 import { copiesOf, isInSyncOn, isSingleImage, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register } from "../volumes/core/register.ts";
+import { DEFAULT_MIN_COPIES } from "../volumes/core/spare.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import {
@@ -172,18 +173,30 @@ export class Repairs {
 
   /**
    * Resolves once the volume's copy on the node `movePeer` is in sync. Without `movePeer`, resolves once the
-   * volume has its configured number of in-sync copies. Throws if the repairs keep failing.
+   * volume has its configured number of in-sync copies, or has `minCopies` and lacks the others only because nodes
+   * are away. Throws if the repairs keep failing.
    */
-  async complete({ movePeer, signal }: { movePeer?: string; signal?: AbortSignal }): Promise<void> {
+  async complete(
+    { movePeer, minCopies = DEFAULT_MIN_COPIES, signal }: {
+      movePeer?: string;
+      minCopies?: number;
+      signal?: AbortSignal;
+    },
+  ): Promise<void> {
+    const { nodes } = this.#context;
     this.#resetBackoff();
     for (;;) {
       const { value, name } = this.#mount;
-      const reachable = copiesOf(value).filter(({ nodeId }) => this.#context.nodes.canStore(nodeId));
+      const reachable = copiesOf(value).filter(({ nodeId }) => nodes.canStore(nodeId));
       const { wanted, copies } = value.mirroring!;
       if (movePeer === undefined ? mirrorsInSync(value).length + 1 >= wanted : isInSyncOn(value, movePeer)) {
         return;
       }
       const isAwaiting = movePeer === undefined && copies.length >= wanted && reachable.length < wanted;
+      const lacksNodes = movePeer === undefined && this.#failures.has(PLACEMENT) &&
+        reachable.length + nodes.awayCount() >= wanted;
+      const hasEnough = reachable.length >= minCopies && reachable.every(({ isInSync }) => isInSync);
+      if ((isAwaiting || lacksNodes) && hasEnough) return;
       const awaited = copies.find(({ nodeId }) => nodeId === movePeer)?.id ?? PLACEMENT;
       if (this.#awaitsStop(awaited)) return;
       if (movePeer !== undefined && this.#movePeer?.nodeId !== movePeer) {
@@ -192,8 +205,10 @@ export class Repairs {
       const keepsFailing = this.#failures.entries().some(([key, { count }]) =>
         count >= MAX_FAILURES && (movePeer === undefined ? this.progress.size === 0 : key === awaited)
       );
-      if (isAwaiting || keepsFailing) {
-        const reason = isAwaiting ? "the node of a copy is unreachable, or its disk fails" : this.problem;
+      if ((isAwaiting && reachable.length < minCopies) || keepsFailing) {
+        const faults = copies.filter((copy) => !reachable.includes(copy))
+          .map(({ nodeId, nodeName }) => `${nodeName}: ${nodes.faultOf(nodeId)}`);
+        const reason = faults.concat(this.problem ?? []).join("; ");
         throw refusal(name, {
           action: "synchronize the copies of",
           reason: `${reason}; its node keeps trying`,

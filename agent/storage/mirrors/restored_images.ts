@@ -8,11 +8,17 @@ import type { Primary } from "../../../runtime/mirror/contract.ts";
 import { isSameStamp } from "../../../runtime/mirror/stamp.ts";
 import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
 import type { StoredVolume, VolumeCopy } from "../../../runtime/volumes/mod.ts";
-import { copiesOf, growsByItself, minCopiesOf, stagedOf } from "../volumes/core/mirroring.ts";
+import {
+  copiesOf,
+  growsByItself,
+  loweringRefusal,
+  minCopiesOf,
+  stagedOf,
+} from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Mirroring, Register } from "../volumes/core/register.ts";
 import type { DiskImage } from "../volumes/core/restore_steps.ts";
 import { hasDefaultMinimum } from "../volumes/core/spare.ts";
-import type { ImageRestores } from "../volumes/mirrored_volumes.ts";
+import type { ImageRestores, MinimumConsent } from "../volumes/mirrored_volumes.ts";
 import type { VolumeContent } from "../volumes/volume_content.ts";
 import { IF_MOVING } from "../volumes/volume_copies.ts";
 import { randomId } from "../volumes/vote_store.ts";
@@ -102,24 +108,30 @@ export class RestoredImages implements ImageRestores {
     return { sizeBytes, stamp, mirrors: [] };
   }
 
-  async checkRoom(volumes: readonly { register: Register; dataBytes: number }[]): Promise<void> {
+  async checkRoom(
+    volumes: readonly { register: Register; dataBytes: number }[],
+    { acceptsLowerMinimum }: MinimumConsent,
+  ): Promise<void> {
     const takenBytes = new Map<string, number>();
     for (const { register, dataBytes } of volumes) {
-      for (const { nodeId } of await this.#chooseMirrors(register, { dataBytes, takenBytes })) {
-        takenBytes.set(nodeId, (takenBytes.get(nodeId) ?? 0) + dataBytes);
-      }
+      const chosen = await this.#chooseMirrors(register, { dataBytes, takenBytes, acceptsLowerMinimum });
+      for (const { nodeId } of chosen) takenBytes.set(nodeId, (takenBytes.get(nodeId) ?? 0) + dataBytes);
     }
   }
 
   async stageMirrors(
     dir: string,
-    { name, kept, signal }: { name: string; kept: DisposableStack; signal: AbortSignal },
+    { name, kept, signal, acceptsLowerMinimum }: MinimumConsent & {
+      name: string;
+      kept: DisposableStack;
+      signal: AbortSignal;
+    },
   ): Promise<MirrorCopy[]> {
     const { files, nodes, operations, log } = this.#context;
     const mount = this.#mountOf(name);
     await using draft = files.openDraft(dir);
     const { allocatedBytes: dataBytes } = await draft.copy.usage();
-    const chosen = await this.#chooseMirrors(mount.value, { dataBytes });
+    const chosen = await this.#chooseMirrors(mount.value, { dataBytes, acceptsLowerMinimum });
     if (chosen.length === 0) return [];
     for (const { id } of chosen) {
       this.#needed.add(id);
@@ -221,11 +233,14 @@ export class RestoredImages implements ImageRestores {
    * only to reach `min_copies`. `takenBytes` has the space that other volumes will need, by node id.
    *
    * Returns no nodes for a volume with the default minimum if the others lack room. The restore then lowers the
-   * minimum. It does not do so only because the other nodes are away.
+   * minimum, which needs consent. It does not do so only because the other nodes are away.
    */
   async #chooseMirrors(
     register: Register,
-    { dataBytes, takenBytes }: { dataBytes: number; takenBytes?: ReadonlyMap<string, number> },
+    { dataBytes, takenBytes, acceptsLowerMinimum }: MinimumConsent & {
+      dataBytes: number;
+      takenBytes?: ReadonlyMap<string, number>;
+    },
   ): Promise<MirrorCopy[]> {
     const { nodes, groups, nodeId: selfId } = this.#context;
     const { key, members } = groups.of(register.name);
@@ -243,7 +258,9 @@ export class RestoredImages implements ImageRestores {
     }
     if (chosen.length === 0 && hasDefaultMinimum(register.mirroring)) {
       for (const { id: nodeId } of candidates) {
-        if (await nodes.fit({ nodeId }, { neededBytes: neededBytes(nodeId) }) === "refuses") return [];
+        if (await nodes.fit({ nodeId }, { neededBytes: neededBytes(nodeId) }) !== "refuses") continue;
+        if (acceptsLowerMinimum || minCopiesOf(register) === 1) return [];
+        throw loweringRefusal(register.name, `no other node has room for its data (${reasons.join("; ")})`);
       }
     }
     return requireEnough(chosen, { register, reasons });

@@ -28,6 +28,7 @@ import {
   awaitsDefaultMinimum,
   chosenCopiesOf,
   copiesFor,
+  DEFAULT_MIN_COPIES,
   hasDefaultMinimum,
   hasSpare,
   lacksSpare,
@@ -107,7 +108,9 @@ export class SettingsManager {
     const settings = copiesFor({ copies, minCopies });
     const isOwnUsable = await this.#context.files.refusal(0) === undefined;
     const needed = { count: settings.wanted - Number(isOwnUsable), includesSpare: hasSpare(settings) };
-    const reason = copies === 1 ? undefined : await placementProblem(this.#context, needed);
+    const reason = copies === 1
+      ? undefined
+      : await placementProblem(this.#context, { ...needed, urgentCount: 0 });
     if (reason !== undefined) throw cannot(`keep ${copies} copies of new volumes`, "precondition", reason);
     const hasMinimum = copies > 1 && minCopies > 0;
     await this.#records.put(DEFAULT_KEY, Uint8Array.of(copies, ...hasMinimum ? [minCopies] : []));
@@ -154,7 +157,11 @@ export class SettingsManager {
    */
   async checkRoom({ neededBytes, ...planned }: PlannedCopies & { neededBytes: number }): Promise<void> {
     const settings = this.#settingsForNew(planned);
-    const needed = { count: Math.min(settings.wanted, MAX_COPIES) - 1, includesSpare: hasSpare(settings) };
+    const needed = {
+      count: Math.min(settings.wanted, MAX_COPIES) - 1,
+      urgentCount: Math.max(DEFAULT_MIN_COPIES, planned.minCopies ?? 0) - 1,
+      includesSpare: hasSpare(settings),
+    };
     const reason = await placementProblem(this.#context, { ...needed, neededBytes });
     if (reason === undefined) return;
     const wouldFitIfEmpty = await placementProblem(this.#context, needed) === undefined;
@@ -235,14 +242,15 @@ export class SettingsManager {
   }
 
   /**
-   * Waits until a volume's copies and its spare are in sync, and then puts the default minimum in force. Does
-   * nothing for a volume that is not converted yet.
+   * Waits until a volume's copies and its spare are in sync, except on nodes that are away, and then puts the
+   * default minimum in force. Does nothing for a volume that is not converted yet.
    */
   async #awaitDefaultMinimum(name: string, signal?: AbortSignal): Promise<void> {
     const volume = this.#held.find(name);
     if (volume === undefined || !hasImage(volume.mount.value)) return;
     await volume.completeCopies(signal);
-    const value = await volume.mount.change(raiseDefaultMinimum(volume.mount.primary));
+    const { mount } = volume;
+    const value = await mount.change(raiseDefaultMinimum(mount.primary, this.#context.nodes.awayCount()));
     if (minCopiesOf(value) === 1 && hasDefaultMinimum(value.mirroring) && !lacksSpare(value.mirroring)) {
       throw refusal(name, { action: "mirror", reason: "too few of its copies are in sync; try again" });
     }
@@ -253,7 +261,7 @@ export class SettingsManager {
    * support apply to all volumes that fail over with it. The size applies only to the volume itself. A value
    * that is zero or absent stays unchanged; but see {@linkcode copiesAfterSet}.
    *
-   * Resolves with the names of the affected volumes once their copies are in sync. If the change is not
+   * Resolves with the names of the affected volumes once any new copies are in sync. If the change is not
    * possible, throws `precondition` and changes nothing.
    */
   async set(
@@ -314,6 +322,7 @@ export class SettingsManager {
           ...(each === name && sizeBytes > 0 && { sizeBytes: wholeSize(sizeBytes) }),
         }];
       })),
+      { minCopies },
     );
     for (const each of names) this.#checkMinimum(each, { minCopies, wanted });
     const setMinimums = async (some: readonly string[]) => {
@@ -329,10 +338,10 @@ export class SettingsManager {
       await this.#apply(changes, async () => {
         for (const each of names) await this.#held.find(each)?.conversions.convert();
       });
-      if (wanted > 1) {
+      if (copies > 1) {
         await Promise.all(names.map((each) => this.#held.require(each).completeCopies(signal)));
+        for (const each of chosen.defaultsFor ? names : []) await this.#awaitDefaultMinimum(each, signal);
       }
-      for (const each of chosen.defaultsFor ? names : []) await this.#awaitDefaultMinimum(each, signal);
     }
     await setMinimums(names);
     return names;
@@ -404,7 +413,7 @@ export class SettingsManager {
     }
     const { mount, repairs } = volume;
     if (minCopies > Math.max(minCopiesOf(mount.value), mirrorsInSync(mount.value).length + 1)) {
-      await repairs.complete({ signal });
+      await repairs.complete({ minCopies, signal });
     }
     if (minCopiesOf(await mount.change(setMinCopies(mount.primary, minimum))) !== (minCopies || 1)) {
       throw failure("too few of its copies are in sync; try again");
@@ -524,7 +533,8 @@ export class SettingsManager {
     for (const [name, { minCopies }] of minimums) {
       this.#checkMinimum(name, { minCopies, wanted: (changes.get(name) ?? this.#settingsOf(name)).wanted });
     }
-    return { changes: await this.#checked(changes, { isStart: true, deadline }), minimums };
+    const minCopies = Math.max(0, ...minimums.values().map((each) => each.minCopies));
+    return { changes: await this.#checked(changes, { minCopies, isStart: true, deadline }), minimums };
   }
 
   /**
@@ -533,7 +543,11 @@ export class SettingsManager {
    */
   async #checked(
     changes: ReadonlyMap<string, MirrorSettings>,
-    { isStart = false, deadline }: { isStart?: boolean; deadline?: AbortSignal } = {},
+    { minCopies, isStart = false, deadline }: {
+      minCopies: number;
+      isStart?: boolean;
+      deadline?: AbortSignal;
+    },
   ): Promise<Map<string, MirrorSettings>> {
     const checked = new Map<string, MirrorSettings>();
     const group = { ownBytes: 0, mirrorBytes: 0 };
@@ -544,7 +558,9 @@ export class SettingsManager {
       if (isRecovered && sized.sizeBytes > 0) sized.sizeBytes = recoveredSize(sized.sizeBytes, neededBytes);
       // A recovered volume gets its spare later, if a node has room for it.
       if (isRecovered) sized.wanted = chosenCopiesOf(sized);
-      const reason = isRecovered ? undefined : await this.#blocker(name, { ...sized, neededBytes, group });
+      const reason = isRecovered
+        ? undefined
+        : await this.#blocker(name, { ...sized, minCopies, neededBytes, group });
       const action = settings.wanted === 1 ? "convert" : `keep ${chosenCopiesOf(settings)} copies of`;
       if (reason !== undefined) throw refusal(name, { action, reason });
       checked.set(name, sized);
@@ -601,7 +617,8 @@ export class SettingsManager {
    */
   async #blocker(
     name: string,
-    { wanted, defaultsFor, snapshots, sizeBytes, neededBytes, group }: MirrorSettings & {
+    { wanted, defaultsFor, snapshots, sizeBytes, minCopies, neededBytes, group }: MirrorSettings & {
+      minCopies: number;
       neededBytes: number;
       group: { ownBytes: number; mirrorBytes: number };
     },
@@ -622,6 +639,7 @@ export class SettingsManager {
     const includesSpare = hasSpare({ wanted, defaultsFor });
     return await placementProblem(this.#context, {
       count,
+      urgentCount: Math.max(DEFAULT_MIN_COPIES, minCopies) - Math.max(1, having.length),
       includesSpare,
       having,
       neededBytes: group.mirrorBytes,

@@ -36,6 +36,9 @@ export interface SizedVolume {
   dataBytes: number;
 }
 
+/** A volume that may not exist yet. */
+type PlannedVolume = Partial<SizedVolume> & Pick<SizedVolume, "dataBytes">;
+
 /** What is known about the spare of a group of volumes that fail over together. */
 interface GroupState {
   /** When a volume of the group was last reviewed. This and `askedMs` are in monotonic milliseconds. */
@@ -135,7 +138,7 @@ export class Spares {
    * Returns whether fewer than three members can store these volumes. Members that are away or do not respond
    * count as having room. With `reclaims`, the nodes delete unused images if that is necessary.
    */
-  async hasTooFewNodes(group: readonly SizedVolume[], { reclaims = false } = {}): Promise<boolean> {
+  async hasTooFewNodes(group: readonly PlannedVolume[], { reclaims = false } = {}): Promise<boolean> {
     const { fitting, unknown } = await this.#countNodes(group, { reclaims });
     return fitting + unknown + this.#options.nodes.awayCount() < COPIES_WITH_SPARE;
   }
@@ -201,12 +204,12 @@ export class Spares {
    * did not say. Stops once there are enough.
    */
   async #countNodes(
-    group: readonly SizedVolume[],
+    group: readonly PlannedVolume[],
     options: { headroom?: number; reclaims?: boolean },
   ): Promise<{ fitting: number; unknown: number }> {
     const { nodes, nodeId: selfId } = this.#options;
     const counts = { fitting: 1, unknown: 0 };
-    const hasCopies = (id: string) => Number(group.every(({ value }) => isInSyncOn(value, id)));
+    const hasCopies = (id: string) => Number(group.every(({ value }) => value && isInSyncOn(value, id)));
     const others = nodes.candidates(selfId).map(({ id }) => id).filter((id) => id !== selfId);
     for (const id of others.sort((a, b) => hasCopies(b) - hasCopies(a))) {
       if (counts.fitting >= COPIES_WITH_SPARE) break;
@@ -220,7 +223,7 @@ export class Spares {
   async #fitOn(
     nodeId: string,
     { group, headroom = 0, reclaims = false }: {
-      group: readonly SizedVolume[];
+      group: readonly PlannedVolume[];
       headroom?: number;
       reclaims?: boolean;
     },

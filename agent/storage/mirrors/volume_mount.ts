@@ -41,7 +41,7 @@ import { amend, isPrimary, type Primary, recordError, removeCopy } from "./core/
 import { StallVerdicts, witnessesOf } from "./core/verdict.ts";
 import { Fetch, makeBlank, NoSpaceError } from "./fetch.ts";
 import { Journaling } from "./journaling/mod.ts";
-import { askAge } from "./mirror_ages.ts";
+import { askAge, faultsOf } from "./mirror_ages.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 import { askWitnesses } from "./witness.ts";
 
@@ -96,6 +96,10 @@ export class VolumeMount {
    * mounted. If the reason concerns a mirror, it names that mirror's node.
    */
   dataPath: DataPath | undefined;
+  /** Whether the next mount first gives the space of deleted files back to the disks. */
+  trimsNext = false;
+  /** While the volume has too few usable copies: why each of the others is unusable, by copy id. */
+  faults: ReadonlyMap<string, string> | undefined;
   readonly #replace: (ids: string[]) => Promise<void>;
   readonly #movePeer: () => string | undefined;
   readonly #context: MirrorContext;
@@ -505,7 +509,7 @@ export class VolumeMount {
     if (kept !== undefined || needsBackEnd) {
       await this.#run(shrinkInSync(this.primary, retriesAll ? state.peers : kept ?? state.peers));
     }
-    this.#suspicion = undefined;
+    this.#suspicion = this.faults = undefined;
     return { state };
   }
 
@@ -775,6 +779,7 @@ export class VolumeMount {
    */
   async #run<T>(procedure: Procedure<T>, { isCleared = false } = {}): Promise<T> {
     const term = this.#term.signal;
+    const failures = new Map<string, string>();
     let step = procedure.next();
     while (!step.done) {
       if (step.value.kind === "change" && !isCleared) await this.#requireCleared(step.value.update);
@@ -782,6 +787,7 @@ export class VolumeMount {
       const result = await this.#perform(step.value).catch((error) => {
         if (!(error instanceof PeerError)) throw error;
         this.#context.log.warn("a mirror has failed", { volume: this.name, reason: reasonOf(error) });
+        failures.set(error.peerId, error.reason);
         return { failedId: error.peerId };
       });
       step = procedure.next(result ?? {});
@@ -790,11 +796,17 @@ export class VolumeMount {
       // The volume has too few copies in sync. Ask other nodes (witnesses) whether this node or its mirrors
       // are at fault. If this node's network is the cause, the witnesses make a mirror take over.
       if (!isCleared && this.#needsVerdict) await askWitnesses(this.#context, this.value);
-      const { code, reason, action } = this.#unavailable(step.value);
+      const faults = this.faults = await faultsOf(this.#context, { mount: this, failures });
+      const causes = copiesOf(this.value).filter(({ id }) => faults.has(id))
+        .map(({ id, nodeName }) => `${nodeName}: ${faults.get(id)}`).join("; ");
+      // The causes go between the state and its remedy.
+      const { code, reason, action } = this.#unavailable(
+        step.value.replace(/(?=;|$)/, () => causes && ` (${causes})`),
+      );
       throw new CopiesMissingError(code, reason, { action });
     }
     this.#isUnfinished = false;
-    this.#suspicion = undefined;
+    this.#suspicion = this.faults = undefined;
     return step.value;
   }
 
@@ -841,7 +853,8 @@ export class VolumeMount {
   async #mountCopy(mirrors: readonly MirrorCopy[], identity: MountIdentity): Promise<void> {
     const term = this.#term.signal;
     const peers = mirrors.map((each) => this.peer(each));
-    const options = await this.journaling.options();
+    const options = { ...await this.journaling.options(), trims: this.trimsNext };
+    this.trimsNext = false;
     term.throwIfAborted();
     await this.copy.primary.mount(peers, identity, options);
   }

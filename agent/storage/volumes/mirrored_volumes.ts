@@ -42,6 +42,11 @@ export function wantsSnapshots({ mounts }: Pick<MirrorRequest, "mounts">): boole
   return mounts.some((mount) => mount.type === "volume" && mount.hasSnapshots);
 }
 
+/** Whether a restore may lower a default minimum to 1, if no other node has room for the restored data. */
+export interface MinimumConsent {
+  acceptsLowerMinimum: boolean;
+}
+
 /**
  * The operations that restores need for volumes that are disk images. Until a restored image is listed in the
  * volume's replicated state, it is stored in the volume's directory (`dir`), and is renamed or deleted with
@@ -64,7 +69,10 @@ export interface ImageRestores {
    * Throws `precondition` unless other nodes have space for `min_copies` copies of all these volumes, in
    * addition to their current copies.
    */
-  checkRoom(volumes: readonly { register: Register; dataBytes: number }[]): Promise<void>;
+  checkRoom(
+    volumes: readonly { register: Register; dataBytes: number }[],
+    consent: MinimumConsent,
+  ): Promise<void>;
   /**
    * Copies a restored disk image to new mirrors, and returns the mirrors whose data is identical to the
    * image. Disposing `kept` deletes these mirrors, unless the restore has committed and made them copies of
@@ -72,7 +80,7 @@ export interface ImageRestores {
    */
   stageMirrors(
     dir: string,
-    options: { name: string; kept: DisposableStack; signal: AbortSignal },
+    options: MinimumConsent & { name: string; kept: DisposableStack; signal: AbortSignal },
   ): Promise<MirrorCopy[]>;
   /**
    * Returns the mirrors of a restored disk image that respond and still have the image. Throws `precondition`
@@ -159,6 +167,8 @@ export interface MirroredVolumes {
     groups: readonly (readonly string[])[],
     options?: { keepsExplicit: boolean },
   ): Promise<string[]>;
+  /** Returns whether fewer than three members have room for a new volume with `dataBytes` of data. */
+  lacksRoomForSpare(dataBytes: number): Promise<boolean>;
   /**
    * Lowers the default minimum of each group of volumes for which fewer than three members have room. The groups
    * are lists of volume ids. Skips volumes of which this node has no copy in sync.

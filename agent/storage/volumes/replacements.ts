@@ -7,6 +7,7 @@ import { nextCopy, takeBack } from "./core/epochs.ts";
 import { copiesOf, hasImage, wantsImage } from "./core/mirroring.ts";
 import type { Register } from "./core/register.ts";
 import { acceptOffer, type DiskImage, type Offer } from "./core/restore_steps.ts";
+import type { MinimumConsent } from "./mirrored_volumes.ts";
 import { createCopy, type Restore, restoreNotice } from "./restores.ts";
 import { IF_MOVING, type VolumeCopies } from "./volume_copies.ts";
 import { randomId } from "./vote_store.ts";
@@ -79,7 +80,7 @@ export class Replacements {
    * Checks that these volumes can be restored. Throws `exhausted` or `precondition` if this node or a mirror
    * lacks the disk space. Throws `unavailable` if a volume's replicated state cannot be updated.
    */
-  async check(restores: readonly Restore[]): Promise<void> {
+  async check(restores: readonly Restore[], consent: MinimumConsent): Promise<void> {
     const { copies, requireFree } = this.#options;
     const images = copies.mirrors?.images;
     const volumes = await allDone(restores.map(async ({ register, content }) => ({
@@ -98,7 +99,7 @@ export class Replacements {
       const reason = await images?.refusal();
       if (reason !== undefined) throw refusal(register.name, `its node cannot store a copy: ${reason}`);
     }
-    await images?.checkRoom(volumes.filter(({ register }) => wantsImage(register.mirroring)));
+    await images?.checkRoom(volumes.filter(({ register }) => wantsImage(register.mirroring)), consent);
   }
 
   /**
@@ -108,7 +109,11 @@ export class Replacements {
    */
   async stage(
     restores: readonly Restore[],
-    { id, kept, signal }: { id: string; kept: DisposableStack; signal: AbortSignal },
+    { id, kept, signal, acceptsLowerMinimum }: MinimumConsent & {
+      id: string;
+      kept: DisposableStack;
+      signal: AbortSignal;
+    },
   ): Promise<ReplacedVolume[]> {
     const { copies, requireFree, nowMs } = this.#options;
     const store = this.#staged(id);
@@ -126,6 +131,7 @@ export class Replacements {
           name,
           kept,
           signal,
+          acceptsLowerMinimum,
         });
       }
       const untilMs = Math.max(newestMs, nowMs());

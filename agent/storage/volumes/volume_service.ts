@@ -228,7 +228,7 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
     // The mirror's node may have rebooted, possibly from a disk snapshot, and the primary may not have
     // noticed yet.
     for (const { id, node, copies = [] } of response.volumes.filter(({ path }) => path !== "")) {
-      for (const copy of copies) {
+      for (const copy of copies.filter(({ state }) => state !== "failed")) {
         if (copy.node !== node && closedOn.get(copy.node)?.includes(id)) copy.state = "catching up";
       }
     }
@@ -376,7 +376,9 @@ function mirrorFields(
     grows: growsByItself(register),
     copies: (isMirrored(register) ? copies : []).map((copy) => ({
       node: copy.nodeName,
-      state: mirrorState(copy, { register, reach }),
+      state: status?.faults?.has(copy.id) && reach(copy.nodeId) !== "away"
+        ? "failed"
+        : mirrorState(copy, { register, reach }),
       progress: status?.progress.get(copy.id),
       nodeId: copy.nodeId,
     })),

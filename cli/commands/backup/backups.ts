@@ -2,6 +2,7 @@ import type { CallOptions, Client } from "@connectrpc/connect";
 import { restorePreview } from "../../../agent/apps/backups/restore_preview.ts";
 import { howToSave } from "../../../agent/spec/directories.ts";
 import { indexAsOf } from "../../../agent/storage/backups/catalog.ts";
+import { tagOf } from "../../../runtime/lib/error_tags.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { type AppMoment, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -29,7 +30,7 @@ export async function backup(given: string | undefined, options: Options, io: Io
   const application = await resolveApplication(given, { options, io });
   await using _progress = showProgress(connectApi(options, io), { io, application, kinds: BACKING_UP });
   const { moment, folders, unprotectedPaths, warnings } = await call(
-    (apps, call) => apps.backup({ application }, call),
+    (apps, call) => apps.backup({ application, acceptsUnprotectedPaths: true }, call),
     {
       action: `Cannot back up "${application}"`,
       label: `backing up ${application}`,
@@ -110,19 +111,28 @@ export async function restore(
 ): Promise<number> {
   const application = await resolveApplication(given, { options, io });
   const { folders, ...request } = await confirmRestore(application, options, io);
-  await using _progress = showProgress(connectApi(options, io), { io, application, kinds: RESTORING });
-  const { atMs, unchanged, problems, stoppedServices, advice, ...response } = await call(
-    (apps, call) => apps.restore(request, call),
-    {
-      // `action` begins the error message only after a broken connection or Ctrl-C. Errors from the agent
-      // already say what failed.
-      action:
-        `Cannot get the result of the restore of "${application}" (either all volumes are restored or none)`,
-      label: `restoring ${application}`,
-      options,
-      io,
-    },
-  );
+  const attempt = async (acceptsLowerMinimum?: true) => {
+    await using _progress = showProgress(connectApi(options, io), { io, application, kinds: RESTORING });
+    return await call(
+      (apps, call) => apps.restore({ ...request, acceptsLowerMinimum }, call),
+      {
+        // `action` begins the error message only after a broken connection or Ctrl-C. Errors from the agent
+        // already say what failed.
+        action:
+          `Cannot get the result of the restore of "${application}" (either all volumes are restored or none)`,
+        label: `restoring ${application}`,
+        options,
+        io,
+      },
+    );
+  };
+  const { atMs, unchanged, problems, stoppedServices, advice, ...response } = await attempt(options.yes)
+    .catch(async (error) => {
+      if (tagOf(error) !== "lower-minimum" || !io.stdinIsTerminal) throw error;
+      await io.err(formatLines([`${error.message}.`]));
+      await requireConfirmation("Restore with one copy?", { action: `Cannot restore "${application}"`, io });
+      return await attempt(true);
+    });
   const at = formatTime(atMs);
   const volumes = response.volumes.map(({ name, node, keptAs, isRecreated }) => ({
     name,

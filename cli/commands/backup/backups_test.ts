@@ -1,4 +1,7 @@
 import assert from "node:assert/strict";
+import { Code, ConnectError } from "@connectrpc/connect";
+import { loweringRefusal } from "../../../agent/storage/volumes/core/mirroring.ts";
+import { errorHeaders } from "../../../runtime/lib/error_tags.ts";
 import { against } from "../../testing/against.ts";
 
 const AT = "2026-01-31T12:00:00.000Z", atMs = BigInt(Date.parse(AT));
@@ -123,6 +126,25 @@ Deno.test("restore asks if a restore point records no images, and --yes answers"
   const confirmed = await against({ apps }, ["backup", "restore", "shop", "--yes"]);
   assert.match(confirmed.err, /does not record which images/);
   assert.deepEqual([confirmed.code, accepted], [0, [true]]);
+});
+
+Deno.test("restore asks before it lowers the minimum of copies", async () => {
+  const accepted: boolean[] = [];
+  const apps = {
+    listBackups: () => ({ moments: [] }),
+    restore({ acceptsLowerMinimum }: { acceptsLowerMinimum: boolean }) {
+      accepted.push(acceptsLowerMinimum);
+      if (acceptsLowerMinimum) return { atMs };
+      const error = loweringRefusal("shop_db", "no other node has room");
+      throw new ConnectError(error.message, Code.FailedPrecondition, errorHeaders(error));
+    },
+  };
+  const answer = (text: string) =>
+    against({ apps }, ["backup", "restore", "shop"], { terminal: true, stdin: new Blob([text]).stream() });
+  const declined = await answer("n\n");
+  assert.match(declined.err, /no other node has room[^]*Restore with one copy\?/);
+  assert.deepEqual([declined.code, accepted.splice(0)], [1, [false]]);
+  assert.deepEqual([(await answer("y\n")).code, accepted], [0, [false, true]]);
 });
 
 Deno.test("restore advises up if a service fails on a restored managed directory", async () => {

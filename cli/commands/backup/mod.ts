@@ -76,7 +76,7 @@ function addRestoreCommands(parent: Command, io: Io, finish: Finish): void {
     .addOption(
       switchOption(
         "-y, --yes",
-        "do not ask before replacing a managed directory, or restoring a backup whose images are unknown",
+        "do not ask before replacing a managed directory, restoring unknown images, or lowering min_copies",
       ),
     )
     .action(lazyAction(async () => (await load()).restore, { io, finish }));

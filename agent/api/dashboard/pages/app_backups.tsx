@@ -45,7 +45,7 @@ export function AppBackups({ cluster, application }: { cluster: Cluster; applica
           confirm="Back up now"
           preview={previewOf((_form, call) => api.previews.backup({ application }, call))}
           run={async (_form, { call }) => {
-            const done = await api.apps.backup({ application }, call);
+            const done = await api.apps.backup({ application, acceptsUnprotectedPaths: true }, call);
             const { atMs, nodes } = done.moment!;
             setMadeAtMs(atMs);
             return {
@@ -56,8 +56,9 @@ export function AppBackups({ cluster, application }: { cluster: Cluster; applica
         />
       )}
       {problem && <p class="problem" role="alert">{problem}</p>}
-      {value?.unreachable.map((reason) => <p key={reason} class="problem">Backups may be missing: {reason}
-      </p>)}
+      {value?.unreachable.map((reason) => (
+        <p key={reason} class="problem">Backups may be missing: {reason}</p>
+      ))}
       <RestorePoints {...view} moments={value?.moments ?? []} />
       {value?.hasOffsiteTarget && (
         wantsOffsite || value.isOnlyOffsite

@@ -68,6 +68,7 @@ function mirrored(copies: ServiceCopy[], { volume, live }: CopyFacts & { volume?
   const places = copies.map(({ node, state }): AppData["places"][number] => {
     const listed = volume?.copies.find((copy) => copy.node === node);
     if (!live.has(node) || state === "missing") return { node, state: "unreachable", tone: "bad" };
+    if (listed?.state === "failed") return { node, state: "failed", tone: "bad" };
     if (state === "unconfirmed" || state === "too slow") return { node, state, tone: "warn" };
     // Check the volume list as well as the service's state. After a mirror's node has rebooted, the service's
     // state still says "in sync" until the volume's primary notices. Only the volume list shows that the

@@ -130,12 +130,15 @@ export function setSpare(primary: Primary, hasSpare: boolean): Update {
 
 /**
  * Puts the default minimum in force. Rejected unless the spare is in sync too, because the loss of one mirror
- * would otherwise stop the volume's workloads.
+ * would otherwise stop the volume's workloads. With `awayCount`, the spare may wait for a node that is away.
  */
-export function raiseDefaultMinimum(primary: Primary): Update {
+export function raiseDefaultMinimum(primary: Primary, awayCount = 0): Update {
   return (current) => {
     const { mirroring } = current;
-    const count = Math.min(mirrorsInSync(current).length + 1, mirroring?.wanted ?? 1);
+    const count = Math.min(
+      mirrorsInSync(current).length + 1 + Math.min(awayCount, 1),
+      mirroring?.wanted ?? 1,
+    );
     if (!hasDefaultMinimum(mirroring) || count < COPIES_WITH_SPARE) return undefined;
     return amend(primary, { minCopies: DEFAULT_MIN_COPIES, defaultsFor: chosenCopiesOf(mirroring) })(current);
   };

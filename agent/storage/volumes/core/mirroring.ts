@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { cannot, type RuntimeError } from "../../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { divergedFrom } from "../../../../runtime/volumes/names.ts";
 import type { NodeReach } from "./node_reach.ts";
@@ -145,7 +146,7 @@ export function hasMinCopies(register: Register): boolean {
  */
 export function shortage(register: Register, count: number): string {
   return `it has only ${count} of the ${minCopiesOf(register)} copies that min_copies requires; ` +
-    `bring a node back, add one, or run "${commandLine`hypercore volume set ${register.name} --min-copies ${count}`}"`;
+    `fix that, add a node, or run "${commandLine`hypercore volume set ${register.name} --min-copies ${count}`}"`;
 }
 
 /** Returns the warning for a volume whose `min_copies` is lowered to `count`, because no more copies are possible. */
@@ -156,6 +157,13 @@ export function loweredWarning(register: Register, count: number): string {
     ? `add a node or free space, and it rises again once ${COPIES_WITH_SPARE} copies are in sync`
     : `add nodes, then run "${commandLine`hypercore volume set ${name} --min-copies ${before}`}"`;
   return `min_copies of volume ${name} is LOWERED from ${before} to ${count}, because too few nodes can store a copy; ${remedy}`;
+}
+
+/** Returns the error for a restore that would lower a volume's default minimum without consent. */
+export function loweringRefusal(name: string, cause: string): RuntimeError {
+  const reason = `${cause}. Free space or add a node, or accept with "hypercore backup restore --yes" that ` +
+    "min_copies falls to 1 until there is room, so that one node's failure can lose confirmed writes";
+  return cannot(`restore volume "${name}"`, "precondition", reason, { tag: "lower-minimum" });
 }
 
 /** Returns a {@linkcode loweredWarning} for each volume whose `min_copies` has fallen since its state `before`. */

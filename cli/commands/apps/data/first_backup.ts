@@ -28,7 +28,9 @@ export async function takeFirstBackup(
     );
     // Make a first backup unless one exists. Skip it if a node is unreachable, because that node may have a
     // backup, and deploying must still work while it is down.
-    if (!exists && unreachable.length === 0) await client.backup({ application }, { timeoutMs: 0 });
+    if (!exists && unreachable.length === 0) {
+      await client.backup({ application, acceptsUnprotectedPaths: true }, { timeoutMs: 0 });
+    }
   } catch (error) {
     const { message } = apiError(`Cannot back up "${application}"`, api, error);
     throw new CommandError(`"${application}" is deployed, but its data has no backup yet. ${message}`);

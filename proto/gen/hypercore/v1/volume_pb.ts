@@ -222,7 +222,8 @@ export type VolumeCopy = Message<"hypercore.v1.VolumeCopy"> & {
 
   /**
    * State of this copy of the volume: "in sync", "catching up" (being resynced), "too slow" (dropped,
-   * and waiting for its next resync), "missing" or "unconfirmed".
+   * and waiting for its next resync), "failed" (the volume lacks copies, and cannot use this one), "missing" or
+   * "unconfirmed".
    *
    * @generated from field: string state = 2;
    */
