@@ -42,6 +42,7 @@ import { TimeSlices } from "./deno/time_slices.ts";
 import type { ContainerEngine } from "./engine.ts";
 import type { Attachments } from "./network/attachments.ts";
 import type { HostNetwork } from "./network/host_network.ts";
+import { TmpfsVolumes } from "./volumes/tmpfs_volumes.ts";
 import { Shares } from "./volumes/shares.ts";
 import { DockerSockets } from "./volumes/docker_sockets.ts";
 import { RamFiles } from "./volumes/ram_files.ts";
@@ -290,6 +291,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       dataDir,
       userNamespaces,
       shares: new Shares(stateDir, layerFiles),
+      tmpfsVolumes: new TmpfsVolumes(stateDir),
       dockerSockets,
       ramFiles: new RamFiles(stateDir, mountCalls),
       timeSlices: new TimeSlices(),

@@ -59,7 +59,7 @@ export const SPAWN_FIELDS: FieldRules = [
     ...all("free", "env args entrypoint user workingDir init tty stdin stopSignal stopGraceMs restart"),
     ttlSeconds: "free",
     discardsOutput: "free",
-    ...all("free", "dryRun node constraints spread onePerNode labels"),
+    ...all("free", "dryRun node constraints spread onePerNode maxPerNode labels"),
     ...all("refused", "homeTie"),
     isListed(request) {
       request.isListed = false;

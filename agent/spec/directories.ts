@@ -148,6 +148,11 @@ export function isPortable(request: VmSpawnRequest): boolean {
     pinnedDirectories(request).length === 0;
 }
 
+/** Returns how many replicas of a service may run on one node; infinite if there is no limit. */
+export function maxReplicasPerNode({ onePerNode, maxPerNode }: VmSpawnRequest): number {
+  return onePerNode ? 1 : maxPerNode || Infinity;
+}
+
 /** Returns the setting with which the user chooses the node of a service or workload, for messages. */
 export function nodeSetting({ replica }: Pick<VmSpawnRequest, "replica">): string {
   return replica ? 'the placement constraint "node.hostname == NODE"' : "--node";

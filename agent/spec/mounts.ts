@@ -48,9 +48,9 @@ export type MountFields =
     >
   >;
 
-/** Options of a tmpfs besides `ro` and a size in bytes. */
+/** Options of a tmpfs besides `ro`. */
 const TMPFS_OPTION =
-  /^((no)?(exec|suid|dev|atime|diratime|relatime|strictatime)|a?sync|mode=0?[0-7]{1,4}|[ug]id=\d{1,10}|size=\d{1,3}%|nr_(inodes|blocks)=\d{1,10}[kmg]?)$/;
+  /^((no)?(exec|suid|dev|atime|diratime|relatime|strictatime)|a?sync|mode=0?[0-7]{1,4}|[ug]id=\d{1,10}|size=(\d{1,3}%|\d{1,15})|nr_(inodes|blocks)=\d{1,10}[kmg]?)$/;
 
 /** Validates the mounts of a spawn request. Throws an Error with the reason. */
 export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
@@ -62,7 +62,9 @@ export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
     if (problem !== undefined) throw new Error(`nothing can be mounted at "${target}": ${problem}`);
     if (targets.has(target)) throw new Error(`"${target}" is listed twice`);
     targets.add(target);
-    if (type !== "tmpfs" && mount.tmpfsOptions?.length) throw new Error("only a tmpfs has a mode");
+    if (type !== "tmpfs" && type !== "volume" && mount.tmpfsOptions?.length) {
+      throw new Error("only a tmpfs has a mode");
+    }
     if (type === "bind" && mount.sizeBytes !== 0n) throw new Error("only a tmpfs or a volume has a size");
     if (type !== "volume" && mount.snapshots) throw new Error("only a volume has snapshots");
     if (type !== "bind" && type !== "share" && mount.pinned !== undefined) {
@@ -94,8 +96,10 @@ export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
 }
 
 function volumeMount(
-  { source: name, target, readOnly, subpath, awaitsSubpath, noCopy, sizeBytes, snapshots }: MountFields,
+  { source: name, target, readOnly, subpath, awaitsSubpath, noCopy, sizeBytes, snapshots, tmpfsOptions }:
+    MountFields,
 ): ContainerMount {
+  if (tmpfsOptions?.length && subpath) throw new Error("a tmpfs volume has no subpath; mount all of it");
   if (!isVolumeName(name)) throw new Error(`"${name}" is not a valid volume name: ${VOLUME_NAME_RULE}`);
   if (!isVolumeSize(sizeBytes)) throw new Error(VOLUME_SIZE_RULE);
   if (subpath && targetProblem(`/volume/${subpath}`) !== undefined) {
@@ -111,6 +115,7 @@ function volumeMount(
     ...subpath && { subpath },
     ...awaitsSubpath && { awaitsSubpath },
     ...noCopy && { isNoCopy: true },
+    ...tmpfsOptions?.length && { tmpfsOptions: parseTmpfsOptions(tmpfsOptions) },
   };
 }
 
@@ -144,17 +149,19 @@ function imageMount({ source, target, readOnly }: MountFields): ContainerMount {
   return { type: "image", image, digest, target, isReadOnly: true };
 }
 
-function tmpfsMount({ source, target, readOnly, sizeBytes, tmpfsOptions = [] }: MountFields): ContainerMount {
-  if (source !== "") throw new Error("a tmpfs has no source");
-  if (sizeBytes > BigInt(Number.MAX_SAFE_INTEGER)) throw new Error("the size of a tmpfs is too large");
-  const other = tmpfsOptions.find((option) => !TMPFS_OPTION.test(option));
+function parseTmpfsOptions(options: readonly string[]): string[] {
+  const other = options.find((option) => !TMPFS_OPTION.test(option));
   if (other !== undefined) {
     throw new Error(`"${other}" is not a tmpfs option, such as exec, size=64m, mode=0750 or uid=1000`);
   }
   // Of conflicting options, such as `exec` and `noexec` or two modes, the last one wins.
-  const options = [
-    ...new Map(tmpfsOptions.map((option) => [option.replace(/^no|=.*/g, ""), option])).values(),
-  ];
+  return [...new Map(options.map((option) => [option.replace(/^no|=.*/g, ""), option])).values()];
+}
+
+function tmpfsMount({ source, target, readOnly, sizeBytes, tmpfsOptions = [] }: MountFields): ContainerMount {
+  if (source !== "") throw new Error("a tmpfs has no source");
+  if (sizeBytes > BigInt(Number.MAX_SAFE_INTEGER)) throw new Error("the size of a tmpfs is too large");
+  const options = parseTmpfsOptions(tmpfsOptions);
   return {
     type: "tmpfs",
     target,

@@ -95,7 +95,7 @@ export async function findDatabaseServers(
  */
 export async function rejectSecondServer(
   context: WorkloadContext,
-  { mounts, env, replica, job }: VmSpawnRequest,
+  { mounts, env, imageRef, replica, job }: VmSpawnRequest,
 ): Promise<Pick<CreateOptions, "checkShare">> {
   const borrowed = mounts.filter(({ source }) => job?.borrowedVolumes.includes(source));
   const [written] = await findDatabases(context, { mounts: borrowed });
@@ -115,7 +115,7 @@ export async function rejectSecondServer(
   return {
     async checkShare({ target, path }, signal) {
       if (!sharedTargets.includes(target)) return;
-      const database = databaseAt(target, env) ?? await databaseInShare(path, signal);
+      const database = databaseAt(target, { env, imageRef }) ?? await databaseInShare(path, signal);
       if (database !== undefined) throw refusal({ name: database.name, target });
     },
   };

@@ -218,14 +218,26 @@ Deno.test("volumes_from gives a service the mounts of others, which start before
   assert.match(await errorOf("services: {a: {image: x, volumes_from: [a]}}"), /wait for each other/);
 });
 
-Deno.test("a tmpfs volume that services would share is rejected", async () => {
+Deno.test("a tmpfs volume that services share is one volume in memory", async () => {
   for (const mounts of ["volumes: [keys:/keys]", "volumes_from: [a]"]) {
-    assert.match(
-      await errorOf(`services: {a: {image: x, volumes: [keys:/keys]}, b: {image: x, ${mounts}}}
-volumes: {keys: {driver_opts: {type: tmpfs, device: tmpfs}}}`),
-      /a tmpfs volume cannot be shared.*remove driver_opts/,
-    );
+    const { application } = await readFiles({
+      "compose.yaml": `services: {a: {image: x, volumes: [keys:/keys]}, b: {image: x, ${mounts}}}
+volumes: {keys: {driver_opts: {type: tmpfs, device: tmpfs, o: "size=1m,uid=82"}}}`,
+    });
+    const mount = { type: "volume", source: "shop_keys", tmpfsOptions: ["exec", "uid=82", "size=1048576"] };
+    assert.partialDeepStrictEqual(application.services.map(({ template }) => template.mounts), [
+      [mount],
+      [mount],
+    ]);
   }
+});
+
+Deno.test("max_replicas_per_node applies to a service without directories", async () => {
+  const file = (max: string) =>
+    `services: {a: {image: x, deploy: {placement: {max_replicas_per_node: ${max}}}}}`;
+  const { application } = await readFiles({ "compose.yaml": file("2") });
+  assert.equal(application.services[0].template.maxPerNode, 2);
+  assert.match(await errorOf(file("many")), /"many" is not a whole number/);
 });
 
 Deno.test("secrets and configs are files with contents of files, variables or the cluster", async () => {

@@ -7,6 +7,7 @@ import { ignoreNotFound } from "../containerd/errors.ts";
 import type { TimeSlices } from "../deno/time_slices.ts";
 import type { Network } from "../network/contract.ts";
 import type { Shares } from "../volumes/shares.ts";
+import type { TmpfsVolumes } from "../volumes/tmpfs_volumes.ts";
 import type { DockerSockets } from "../volumes/docker_sockets.ts";
 import type { RamFiles } from "../volumes/ram_files.ts";
 import type { EnsureOptions, UnpackedImage } from "../image/mod.ts";
@@ -73,6 +74,7 @@ export interface EngineContext {
     "obstacle" | "mountDir" | "namespaceFile" | "mapIds" | "mount" | "release" | "owners"
   >;
   shares: Pick<Shares, "pathOf" | "mount" | "seed" | "release" | "owners">;
+  tmpfsVolumes: Pick<TmpfsVolumes, "pathOf" | "mount" | "release" | "owners">;
   dockerSockets: Pick<DockerSockets, "serve" | "path" | "open" | "release" | "owners">;
   ramFiles: Pick<RamFiles, "mount" | "release" | "owners">;
   timeSlices: Pick<TimeSlices, "shorten">;

@@ -143,6 +143,11 @@ export class Creation {
         run: (signal) => this.#mountShares(signal),
         undo: async () => void await this.#shares?.[Symbol.asyncDispose](),
       },
+      {
+        name: "tmpfs",
+        run: () => this.#context.tmpfsVolumes.mount(this.#spec),
+        undo: () => this.#context.tmpfsVolumes.release(id),
+      },
       { name: "spec", run: () => this.#buildSpec(), undo: () => this.#releaseSpec() },
       {
         name: "container",
@@ -301,6 +306,7 @@ export class Creation {
       snapshot: mounts,
       imagePaths: this.#views.paths,
       sharePath: (share) => this.#context.shares.pathOf(this.#spec.id, share),
+      tmpfsPath: (volume) => this.#context.tmpfsVolumes.pathOf(volume),
       dockerSocketPath: this.#context.dockerSockets.path(this.#spec.id),
       signal: this.#options.signal,
     });

@@ -92,6 +92,11 @@ export async function collectGarbage(
       await exclusively(id, () => context.ownDisks.release(id));
     }
   });
+  await attempt("tmpfs volumes", async () => {
+    for (const id of await context.tmpfsVolumes.owners()) {
+      await exclusively(id, () => context.tmpfsVolumes.release(id));
+    }
+  });
   await attempt("Docker sockets", async () => {
     for (const id of await context.dockerSockets.owners()) {
       await exclusively(id, () => context.dockerSockets.release(id));

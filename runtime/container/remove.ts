@@ -95,6 +95,7 @@ export async function removeContainer(
         io.release(id, { keepLog: true, labels }),
         specs.release(id),
         context.dockerSockets.release(id),
+        context.tmpfsVolumes.release(id),
         context.vms.release(id),
         killOrphanedProcesses(context, id),
       ])),

@@ -243,6 +243,7 @@ class Restart {
 
   async #mountShares(signal: AbortSignal): Promise<void> {
     const { mounts } = this.#record.options;
+    await this.#context.tmpfsVolumes.mount({ id: this.#container.id, mounts });
     this.#shares = await this.#context.shares.mount({
       id: this.#container.id,
       mounts,

@@ -196,14 +196,15 @@ export class TaskNamespace implements AsyncDisposable {
     const root = planLayerMounts(snapshot[0], dir);
     const own = planDirectoryMounts(mounts, dir);
     this.#rootfs = [root.mount];
-    const spec = inUserNamespace({ ...opened, mounts: own.mounts }, {
-      path: userNamespaces.namespaceFile(this.#id),
-      firstHostId,
-    });
+    const spec = inUserNamespace(
+      { ...opened, mounts: own.mounts },
+      { path: userNamespaces.namespaceFile(this.#id), firstHostId },
+    );
     const ofNode = folders.of(original);
+    // A tmpfs can translate owners only since Linux 6.3.
     const isOptional = mountsOf(original).filter(isDirectoryMount).map((mount) =>
-      ofNode.includes(mount) &&
-      !needsOwners({ source: mount.source, isReadOnly: mount.options.includes("ro") })
+      mount.isTmpfsVolume || ofNode.includes(mount) &&
+        !needsOwners({ source: mount.source, isReadOnly: mount.options.includes("ro") })
     );
     const directories = own.directories.map((each, at) => ({ ...each, isMappingOptional: isOptional[at] }));
     const seconds = [...root.layers, ...directories];

@@ -10,6 +10,7 @@ import type { ContainerdClient } from "../containerd/client.ts";
 import { TimeSlices } from "../deno/time_slices.ts";
 import type { ContainerEngine, ContainerSpec } from "../engine.ts";
 import { containerNetworks } from "../network/mod.ts";
+import { TmpfsVolumes } from "../volumes/tmpfs_volumes.ts";
 import { Shares } from "../volumes/shares.ts";
 import { DockerSockets } from "../volumes/docker_sockets.ts";
 import { RamFiles } from "../volumes/ram_files.ts";
@@ -159,6 +160,7 @@ export class EngineBench implements AsyncDisposable {
       ownDisks: new OwnDisks(scratch, { reserve: 0.05, log: this.#log }),
       dataDir: scratch,
       shares: new Shares(scratch, this.#layerFiles),
+      tmpfsVolumes: new TmpfsVolumes(scratch),
       dockerSockets: new DockerSockets(scratch, mountCalls),
       ramFiles: new RamFiles(scratch, mountCalls),
       timeSlices: new TimeSlices(),

@@ -23,6 +23,8 @@ export interface DockerSocketMount extends MountPoint {
 export interface VolumeMount extends MountPoint {
   type: "volume";
   name: string;
+  /** If set, the volume's files are in a tmpfs with these options as for mount(8), and never on the disk. */
+  tmpfsOptions?: readonly string[];
   /**
    * Relative path inside the volume to mount instead of the whole volume. If the path is missing, it is
    * created as a directory. If the container has a {@linkcode RamFile} with the same target, the path is

@@ -494,6 +494,8 @@ export interface SpecMount {
    * a runtime.
    */
   isOfImage?: true;
+  /** Set if the source is the tmpfs of a volume. Runtimes ignore this field too. */
+  isTmpfsVolume?: true;
 }
 
 export interface SpecLinux {

@@ -31,6 +31,8 @@ export interface MountRequest {
   imagePaths?: ReadonlyMap<string, string>;
   /** Returns the host path at which a share is mounted while the container starts. */
   sharePath?: (share: ShareMount) => string;
+  /** Returns the host path of a volume's tmpfs. */
+  tmpfsPath?: (volume: string) => string;
   /** Host path of the socket for mounts of the type "docker-socket". */
   dockerSocketPath?: string;
   signal?: AbortSignal;
@@ -139,6 +141,12 @@ export class ContainerMounts {
       // volume or host path, and would open and check its source; see `isDirectoryMount`.
       const options = ["bind", "rprivate", ...FLAGS, ...mount.isReadOnly ? ["ro"] : []];
       return { destination: mount.target, type: "bind", source: request.sharePath!(mount), options };
+    }
+    if (mount.type === "volume" && mount.tmpfsOptions !== undefined) {
+      // The volume on the disk stays empty. It only keeps its users on one node.
+      const onDisk = await this.#prepare({ ...mount, tmpfsOptions: undefined, isNoCopy: true }, request);
+      const options = [...onDisk.options, ...mount.tmpfsOptions.filter((option) => option === "noexec")];
+      return { ...onDisk, source: request.tmpfsPath!(mount.name), options, isTmpfsVolume: true };
     }
     if (mount.type === "bind" && mount.createsSource && !await exists(mount.source)) {
       this.#directories.create(mount.source, applicationByLabels(request.container.labels));

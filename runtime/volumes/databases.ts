@@ -72,27 +72,21 @@ for $user (0, (stat SHARE)[4]) {
 }`;
 
 /**
- * Returns the database that stores its data in a mount, judging by the mount's path in the container. `env` has
- * the container's variables as `NAME=VALUE`.
+ * Returns the database that stores its data in a mount, judging by the mount's path in the container. The path or
+ * the image must also name the database, because any program may use `/data/db`, or get PGDATA from an
+ * environment file that it shares with PostgreSQL. `env` has the container's variables as `NAME=VALUE`.
  */
-export function databaseAt(target: string, env: readonly string[] = []): Database | undefined {
+export function databaseAt(
+  target: string,
+  { env, imageRef }: { env: readonly string[]; imageRef: string },
+): Database | undefined {
   const path = posix.resolve("/", target);
-  return DATABASES.find(({ targets, variable }) => {
+  return DATABASES.find(({ targets, variable, keyword }) => {
+    if (!keyword.test(`${target} ${imageRef}`)) return false;
     const chosen = variable && env.findLast((entry) => entry.startsWith(`${variable}=/`));
     if (chosen && isWithin(posix.resolve(chosen.slice(chosen.indexOf("=") + 1)), path)) return true;
     return targets.some((each) => isWithin(path, each));
   });
-}
-
-/**
- * Like {@linkcode databaseAt}, but the target or the image must also name the database. Any program may use
- * `/data/db`, or get PGDATA from an environment file that it shares with PostgreSQL.
- */
-export function isSurelyDatabase(
-  target: string,
-  { env, imageRef }: { env: readonly string[]; imageRef: string },
-): boolean {
-  return databaseAt(target, env)?.keyword.test(`${target} ${imageRef}`) ?? false;
 }
 
 /**

@@ -3,17 +3,21 @@ import { runCommand } from "../lib/command.ts";
 import { databaseAt, databaseIn, databaseInShare } from "./databases.ts";
 
 Deno.test("a database is recognized by the target of its mount", () => {
-  const table: [string, string[], string | undefined][] = [
-    ["/var/lib/postgresql", [], "PostgreSQL"],
-    ["/var/lib/postgresql/data/", [], "PostgreSQL"],
-    ["/srv", ["PGDATA=/srv/pg"], "PostgreSQL"],
-    ["/var/lib/mysql", [], "MySQL or MariaDB"],
-    ["/data/db", [], "MongoDB"],
-    ["/backups", ["PGDATA=/srv/pg"], undefined],
-    ["/var/lib/mysql-files", [], undefined],
-    ["/data", [], undefined],
+  const table: [string, string[], string, string | undefined][] = [
+    ["/var/lib/postgresql", [], "db", "PostgreSQL"],
+    ["/var/lib/postgresql/data/", [], "db", "PostgreSQL"],
+    ["/srv", ["PGDATA=/srv/pg"], "postgres:17", "PostgreSQL"],
+    ["/srv", ["PGDATA=/srv/pg"], "worker", undefined],
+    ["/var/lib/mysql", [], "mariadb", "MySQL or MariaDB"],
+    ["/data/db", ["PGDATA=/data/db/pg"], "mongo:8", "MongoDB"],
+    ["/data/db", [], "wiki", undefined],
+    ["/backups", ["PGDATA=/srv/pg"], "postgres:17", undefined],
+    ["/var/lib/mysql-files", [], "mysql", undefined],
+    ["/data", [], "mongo", undefined],
   ];
-  for (const [target, env, name] of table) assert.equal(databaseAt(target, env)?.name, name, target);
+  for (const [target, env, imageRef, name] of table) {
+    assert.equal(databaseAt(target, { env, imageRef })?.name, name, `${target} of ${imageRef}`);
+  }
 });
 
 Deno.test("a database is recognized by its marker file", async () => {

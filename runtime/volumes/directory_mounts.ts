@@ -291,7 +291,8 @@ export class DirectoryMounts {
     return directory;
   }
 
-  #partOf({ source, isOfImage }: SpecMount) {
+  #partOf({ source, isOfImage, isTmpfsVolume }: SpecMount) {
+    if (isTmpfsVolume) return { dataPath: source, subpath: "" };
     if (isOfImage) return { dataPath: posix.dirname(source), subpath: posix.basename(source) };
     return volumePart(source, this.#options.volumesDir);
   }

@@ -127,3 +127,32 @@ Deno.test("files keep their owners, modes and times on the way to another mount"
   assert.equal(list("volume/private"), list("layer/data/private"));
   assert.equal(sh("cat volume/private/tool; ls"), "2\nlayer\nvolume\n");
 });
+
+Deno.test("containers share a tmpfs volume, which is never on the disk and ends with the last of them", async () => {
+  await using bench = await EngineBench.start();
+  await bench.volumes.put({ name: "run", createdAtMs: 1, workload: "", target: "" });
+  const start = async () => {
+    const id = bench.id(), tmpfsOptions = ["exec", "mode=0770", "size=1048576"];
+    const mount = {
+      type: "volume",
+      name: "run",
+      target: "/run/php",
+      isReadOnly: false,
+      tmpfsOptions,
+    } as const;
+    await bench.engine.create(bench.spec(id, { mounts: [mount] }));
+    return id;
+  };
+  const [first, second] = await Promise.all([start(), start()]);
+  assert.equal(await shell(bench, first, "echo key >/run/php/file"), "");
+  assert.match(
+    await shell(bench, first, "busybox dd if=/dev/zero of=/run/php/big bs=1M count=2"),
+    /No space/,
+  );
+  await bench.engine.remove(first, { graceMs: 0 });
+  await bench.engine.collectGarbage();
+  assert.equal(await shell(bench, second, "cat /run/php/file; busybox stat -c %a /run/php"), "key\n770\n");
+  assert.deepEqual(await Array.fromAsync(Deno.readDir(bench.volumes.dataPath("run"))), []);
+  await bench.engine.remove(second, { graceMs: 0 });
+  assert.match(await shell(bench, await start(), "cat /run/php/file"), /No such file/);
+});

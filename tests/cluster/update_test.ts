@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { sleep } from "../../runtime/lib/async.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { clientOf, startNodes } from "./nodes.ts";
@@ -73,4 +74,23 @@ Deno.test("two clients update a single workload at the same time through differe
     const all = (await Promise.all(nodes.map(({ engine }) => engine.list()))).flat();
     return all.length === 1 && all[0].image !== "web:1";
   });
+});
+
+Deno.test("the first update of a workload with a volume waits until its node has published it as a replica", async () => {
+  await using cluster = await startNodes(["n1", "n2"]);
+  const [n1, n2] = cluster.nodes;
+  for (const { engine } of cluster.nodes) engine.onExec = withoutShell();
+  const mounts = [{ type: "volume", source: "notes", target: "/data" }];
+  const health = { test: ["CMD", "true"] };
+  await n2.call(SPAWN, { imageRef: "web:1", name: "web", memory: 64, node: "n1", mounts, health });
+  await Deno.mkdir(`${n1.dataDir}/volumes/notes/data`, { recursive: true });
+  // Like a busy node, n1 publishes its changes late.
+  const { core, driver } = n1.running.cluster, localChanged = core.localChanged.bind(core);
+  const late = sleep(1_000);
+  core.localChanged = (_nowMs, state) => {
+    void late.then(() => driver.input((nowMs) => localChanged(nowMs, state)));
+    return [];
+  };
+  const events = await Array.fromAsync(clientOf(n2, AppService).update({ id: "web", imageRef: "web:2" }));
+  assert.partialDeepStrictEqual(events.at(-1)!.event, { case: "outcome", value: { problem: "" } });
 });

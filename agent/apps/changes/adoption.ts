@@ -8,6 +8,7 @@ import {
   AppRolloutSchema,
   ServiceSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -24,6 +25,9 @@ import type { AppStore } from "../store/app_store.ts";
 import { checkApplication } from "../validation/check_application.ts";
 import { applicationAddresses } from "../core/addresses.ts";
 import { usesDefaultHostname } from "../core/host_names.ts";
+
+/** Maximum wait until a converted workload is published as a replica, and the polling interval, in milliseconds. */
+const [CONVERSION_MS, POLL_MS] = [60_000, 50];
 
 export interface AdoptionOptions {
   store: AppStore;
@@ -86,6 +90,12 @@ export class Adoption {
       else if (record.adoptedId !== id) throw refuse(`there is an application with the name "${name}"`);
     } finally {
       await lock.release(nodeId);
+    }
+    // The update must replace the workload, which counts as a replica only once its own node says so.
+    const endMs = performance.now() + CONVERSION_MS;
+    while (this.#options.view.find(id).workload.sourceRequest?.replica === undefined) {
+      if (performance.now() > endMs) throw refuse("its node does not respond");
+      await sleep(POLL_MS, options.signal);
     }
     return { application: name, service: name };
   }

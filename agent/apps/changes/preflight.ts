@@ -103,7 +103,7 @@ interface Subject extends Pick<StoredRevision, "key" | "value">, Pick<SideBySide
 }
 
 /** A replica that the rollout would start. */
-interface Start extends Pick<Successor, "id" | "service" | "slot" | "lanes"> {
+interface Start extends Pick<Successor, "id" | "service" | "slot" | "lanes" | "keptNodeIds"> {
   /** Id of the old replica that the new one replaces. */
   formerId?: string;
   eligibility: Eligibility;
@@ -388,6 +388,9 @@ export class Preflight {
         lanes,
         service,
         eligibility,
+        keptNodeIds: instances.filter(({ workload }) =>
+          replica.release.replicaIds.includes(workload.id) && !hasEnded(workload)
+        ).map(({ nodeId }) => nodeId),
         formerId: before?.workload.id,
         awaitsData: lostNodeId !== undefined || moving !== undefined,
       });

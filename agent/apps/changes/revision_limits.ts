@@ -25,6 +25,9 @@ const SOME_DIGEST = `sha256:${"0".repeat(64)}`;
 /** Upper bound of the bytes that protobuf's tags and lengths add to an entry of a list or map. */
 const FRAMING_BYTES = 16;
 
+/** The feature level from which a node mounts a tmpfs for a volume with tmpfs options. */
+const TMPFS_VOLUMES_LEVEL = 3;
+
 /**
  * Throws `invalid` if a revision does not fit into a record, and `precondition` if a member's release could
  * not read it. A repair changes no definition, so a member with an earlier release does not prevent it.
@@ -33,6 +36,10 @@ export function requireStorable(
   revision: AppRevision,
   { core, action, isRepair }: Pick<AppChangesOptions, "core"> & { action: string; isRepair?: boolean },
 ): void {
+  const mounts = revision.services.flatMap(({ service }) => service.template.mounts);
+  if (!isRepair && mounts.some(({ type, tmpfsOptions }) => type === "volume" && tmpfsOptions.length > 0)) {
+    requireUpgraded(core, { action, feature: "a shared tmpfs volume", level: TMPFS_VOLUMES_LEVEL });
+  }
   const bytes = encodeRevision(withDigests(revision));
   if (bytes.length > MAX_VALUE_BYTES) {
     const reason =

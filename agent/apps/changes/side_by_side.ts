@@ -6,7 +6,7 @@
  */
 import { isDeepStrictEqual } from "node:util";
 import type { AppRevision, Service, ServiceChange } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { isSurelyDatabase } from "../../../runtime/volumes/databases.ts";
+import { databaseAt } from "../../../runtime/volumes/databases.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { membersBelow, UPDATE_ORDER_LEVEL } from "../../cluster/core/upgrades.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
@@ -96,7 +96,7 @@ async function isDatabase(
     application: string;
   },
 ): Promise<boolean | undefined> {
-  if (template.mounts.some(({ target, readOnly }) => !readOnly && isSurelyDatabase(target, template))) {
+  if (template.mounts.some(({ target, readOnly }) => !readOnly && databaseAt(target, template))) {
     return true;
   }
   const replicas = core.replicas(application)

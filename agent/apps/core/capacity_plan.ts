@@ -1,5 +1,5 @@
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { commonDirectory, pinnedDirectories } from "../../spec/directories.ts";
+import { commonDirectory, maxReplicasPerNode, pinnedDirectories } from "../../spec/directories.ts";
 import { REMEDIES } from "../../spec/limits.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { joinedWorkload } from "../../spec/namespaces.ts";
@@ -32,6 +32,8 @@ export interface NewReplica {
    * Returns how strongly the placement policies prefer a node. A higher number means a stronger preference.
    */
   preferenceOf: (nodeId: string) => number;
+  /** The node of each replica of the same service that the rollout keeps. */
+  keptNodeIds?: readonly string[];
 }
 
 /** A placement in which all new replicas fit at the same time. */
@@ -65,19 +67,17 @@ export function planCapacity(
         "give them the same constraints",
     };
   }
-  for (
-    const [service, all] of Map.groupBy(
-      bundles.filter((each) => each.isOnePerNode),
-      ({ services }) => services[0],
-    )
-  ) {
-    const { size } = new Set(all.flatMap(({ nodeIds }) => nodeIds));
-    if (size < all.length) {
-      return {
-        problem:
-          `"${service}" needs ${all.length} nodes because max_replicas_per_node is 1, and ${size} can take it`,
-      };
-    }
+  for (const [service, own] of Map.groupBy(replicas, ({ service }) => service.name)) {
+    const theirs = bundles.filter(({ services }) => services.includes(service));
+    const rooms = Array.from(new Set(theirs.flatMap(({ nodeIds }) => nodeIds)), (id) => roomOn(id, own[0]));
+    const isTogether = theirs.length < own.length;
+    const room = isTogether ? Math.max(...rooms) : rooms.reduce((sum, each) => sum + each);
+    if (room >= own.length) continue;
+    const remedy = isTogether ? "they share data, and so need one node; raise it" : "raise it, or add a node";
+    return {
+      problem:
+        `max_replicas_per_node leaves room for ${room} of the ${own.length} new replicas of "${service}"; ${remedy}`,
+    };
   }
   const chosen = pack(bundles, freeCapacities);
   if (chosen === undefined) return { problem: lackOfCapacity(bundles, { freeCapacities, nameOf }) };
@@ -99,6 +99,11 @@ export function planCapacity(
   return { plannedNodes: nodesOf(planned), volumeNodes: Object.fromEntries(volumes) };
 }
 
+/** Returns for how many new replicas of a service its `max_replicas_per_node` leaves room on a node. */
+function roomOn(nodeId: string, { service, keptNodeIds = [] }: NewReplica): number {
+  return Math.max(0, maxReplicasPerNode(service.template) - keptNodeIds.filter((id) => id === nodeId).length);
+}
+
 function bundlesOf(replicas: readonly NewReplica[]): Bundle[] {
   const byService = new Map(replicas.map((replica) => [replica.service, replica]));
   const ties = new Map(
@@ -109,9 +114,7 @@ function bundlesOf(replicas: readonly NewReplica[]): Bundle[] {
   ) => ({
     ids: members.map(({ id }) => id),
     services: [...new Set(members.map(({ service }) => service.name))],
-    isOnePerNode: members.some(({ service: { template } }) =>
-      template.onePerNode && pinnedDirectories(template).length > 0
-    ),
+    roomOn: (nodeId) => roomOn(nodeId, members[0]),
     images: members.flatMap(({ service }) =>
       requestedVolumes(service.template).length > 0 ? imageKeys(service) : []
     ),

@@ -101,3 +101,31 @@ Deno.test("the new volumes of a stateful set go to different nodes", () => {
   const members = ["a", "b"].map((name) => replica(name, 10, { volume: name, image: `redis:${name}` }));
   assert.deepEqual(plan(replica("large", 50, { on: ["n2"] }), ...members).volumeNodes, { a: "n1", b: "n2" });
 });
+
+Deno.test("a plan spreads replicas before it follows the policies", () => {
+  const web = { ...replica("web", 10), preferenceOf: (id: string) => Number(id === "n2") };
+  const result = planCapacity([web, { ...web, id: "web2" }], {
+    freeCapacities: new Map(["n1", "n2"].map((id) => [id, usage(100, 100)])),
+    nameOf: (id) => id,
+    plansAll: true,
+  });
+  assert.partialDeepStrictEqual(result, { plannedNodes: { web: "n2", web2: "n1" } });
+});
+
+Deno.test("max_replicas_per_node counts the replicas that stay, and those that share a volume", () => {
+  const replicas = (
+    count: number,
+    { keptNodeIds = [] as string[], volume = undefined as string | undefined },
+  ) => {
+    const web = { ...replica("web", 1, { volume }), keptNodeIds };
+    web.service.template.maxPerNode = 2;
+    return Array.from({ length: count }, (_, at) => ({ ...web, id: `web${at}` }));
+  };
+  plan(...replicas(4, {}));
+  assert.throws(
+    () => plan(...replicas(5, {})),
+    /room for 4 of the 5 new replicas of "web"; raise it, or add/,
+  );
+  assert.throws(() => plan(...replicas(2, { keptNodeIds: ["n1", "n2", "n2"] })), /room for 1 of the 2/);
+  assert.throws(() => plan(...replicas(3, { volume: "data" })), /room for 2 of the 3 .* they share data/);
+});

@@ -17,11 +17,8 @@ export interface Bundle {
    * same service are spread across nodes.
    */
   services: readonly string[];
-  /**
-   * Whether sets of replicas that belong to the same service must be on different nodes. If false, spreading
-   * them is only preferred.
-   */
-  isOnePerNode: boolean;
+  /** Returns how many bundles of this bundle's first service a node may get. */
+  roomOn: (nodeId: string) => number;
   /**
    * Names and digests of the images that this set of replicas runs, counting only replicas with volumes. Two
    * sets with the same such image are probably members of one clustered database, so putting them on
@@ -86,11 +83,12 @@ function search(
     );
     const members = (id: string) => set.get(id)?.length ?? 0;
     const nodeIds = bundle.nodeIds
-      .filter((id) => fits(bundle.needs, left.get(id)!) && !(bundle.isOnePerNode && siblings(id) > 0))
+      .filter((id) => fits(bundle.needs, left.get(id)!) && siblings(id) < bundle.roomOn(id))
       .sort((a, b) =>
         spreads
-          ? members(a) - members(b) || bundle.preferenceOf(b) - bundle.preferenceOf(a) ||
-            siblings(a) - siblings(b) || free(b) - free(a) || left.get(b)!.workloads - left.get(a)!.workloads
+          ? members(a) - members(b) || siblings(a) - siblings(b) ||
+            bundle.preferenceOf(b) - bundle.preferenceOf(a) || free(b) - free(a) ||
+            left.get(b)!.workloads - left.get(a)!.workloads
           : free(a) - free(b)
       );
     for (const id of nodeIds) {

@@ -8,7 +8,7 @@ import { HomeTieSchema, type VmSpawnRequest } from "../../../proto/gen/cluster/s
 import { type Service, ServiceReleaseSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { HomeNode } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { HOST_GATEWAY } from "../../../runtime/contract/container_options.ts";
-import { hasPlacement } from "../../spec/directories.ts";
+import { hasPlacement, maxReplicasPerNode } from "../../spec/directories.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { joinedService } from "../../spec/namespaces.ts";
 import { groupsOf } from "../../spec/service_groups.ts";
@@ -75,7 +75,8 @@ function useOfMachine(request: VmSpawnRequest): string | undefined {
 }
 
 function choosesNodes({ isGlobal, template }: Service): boolean {
-  return isGlobal || hasPlacement(template) || template.spread !== "" || template.onePerNode;
+  return isGlobal || hasPlacement(template) || template.spread !== "" ||
+    maxReplicasPerNode(template) < Infinity;
 }
 
 /** Groups the services that share volumes or a network. */

@@ -97,9 +97,9 @@ function knownDatabase(
   { run, core }: Pick<BorrowingOptions, "core"> & { run: VmSpawnRequest },
 ): { name: string } | undefined {
   const requests = [run, ...core.list().flatMap(({ workload }) => workload.sourceRequest ?? [])];
-  return requests.flatMap(({ mounts, env }) =>
+  return requests.flatMap(({ mounts, env, imageRef }) =>
     mounts.filter((each) => each.type === "volume" && each.source === source && each.subpath === subpath)
-      .flatMap(({ target }) => databaseAt(target, env) ?? [])
+      .flatMap(({ target }) => databaseAt(target, { env, imageRef }) ?? [])
   ).at(0);
 }
 

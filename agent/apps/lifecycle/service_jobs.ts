@@ -249,6 +249,7 @@ function jobRequest(
     aliases: [],
     sleepAfterMs: 0,
     onePerNode: false,
+    maxPerNode: 0,
     health: undefined,
     backup: undefined,
   };

@@ -36,7 +36,7 @@ export function rejectSharedDatabase(
 ): void {
   for (const { target } of sharedWrites(service)) {
     const database = found.find((each) => each.target === target) ??
-      databaseAt(target, service.template.env);
+      databaseAt(target, service.template);
     if (database === undefined) continue;
     const writers = `${replicaCount(service)} replicas of "${service.name}"`;
     const reason = sharedDatabaseReason(writers, { name: database.name, target });

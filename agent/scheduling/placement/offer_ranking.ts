@@ -65,8 +65,8 @@ export interface OfferRankingOptions {
 }
 
 /**
- * Weights of the criteria for ranking nodes. `spread` and `policy` decide first, then the number of replicas
- * of the same service, and then the other criteria. The number of workloads breaks a tie.
+ * Weights of the criteria for ranking nodes. `spread` decides first, then the number of replicas of the same
+ * service, then `policy`, and then the other criteria. The number of workloads breaks a tie.
  */
 export const WEIGHT = {
   /** Weight of the score that the placement policy gives a node. */
@@ -144,6 +144,7 @@ interface RankingValues {
   id: string;
   required: number;
   siblings: number;
+  policy: number;
   score: number;
   workloads: number;
 }
@@ -250,10 +251,7 @@ export class OfferRanking {
     const siblings = this.#options.siblings?.();
     const [best] = siblings === undefined ? [] : this.order();
     if (siblings === undefined || best === undefined) return [];
-    const points = policyPoints(this.#offers.get(best)!.policyScore);
-    return this.silent().filter((id) =>
-      (siblings.get(id) ?? 0) < (siblings.get(best) ?? 0) && this.#preference(this.#byId.get(id)!) >= points
-    );
+    return this.silent().filter((id) => (siblings.get(id) ?? 0) < (siblings.get(best) ?? 0));
   }
 
   /**
@@ -317,7 +315,8 @@ export class OfferRanking {
    *
    * - far fewer workloads
    * - a higher policy score
-   * - the same score, and either the replica that is being replaced or fewer replicas of the service
+   * - the same score, and the replica that is being replaced
+   * - fewer replicas of the service
    */
   get isGoodEnough(): boolean {
     if (this.#offers.size === 0 || this.silentWithFewerSiblings().length > 0) return false;
@@ -454,8 +453,9 @@ export class OfferRanking {
       const { id } = candidates[at];
       return {
         id,
-        required: this.#requiredPoints(id),
+        required: this.#spreadPoints(candidates[at]),
         siblings: siblings?.get(id) ?? 0,
+        policy: this.#policyPoints(id),
         score,
         workloads: loads[at].workloads,
       };
@@ -463,22 +463,18 @@ export class OfferRanking {
   }
 
   /**
-   * Compares two nodes by the placement criteria that matter more than load: policy scores, spreading, and
-   * the number of the service's other replicas. Returns a negative number if `a` is better.
+   * Compares two nodes by the placement criteria that matter more than load: spreading, the number of
+   * the service's other replicas, and policy scores. Returns a negative number if `a` is better.
    */
   #comparePrecedence(a: string, b: string): number {
     const siblings = this.#options.siblings?.();
-    return this.#requiredPoints(b) - this.#requiredPoints(a) ||
-      (siblings?.get(a) ?? 0) - (siblings?.get(b) ?? 0);
+    return this.#spreadPoints(this.#byId.get(b)!) - this.#spreadPoints(this.#byId.get(a)!) ||
+      (siblings?.get(a) ?? 0) - (siblings?.get(b) ?? 0) || this.#policyPoints(b) - this.#policyPoints(a);
   }
 
-  #requiredPoints(nodeId: string): number {
-    const candidate = this.#byId.get(nodeId)!;
+  #policyPoints(nodeId: string): number {
     const offered = this.#offers.get(nodeId);
-    const points = offered === undefined
-      ? this.#expectedPoints(candidate)
-      : policyPoints(offered.policyScore);
-    return points + this.#spreadPoints(candidate);
+    return offered ? policyPoints(offered.policyScore) : this.#expectedPoints(this.#byId.get(nodeId)!);
   }
 
   #spreadPoints(candidate: PlacementCandidate): number {
@@ -570,7 +566,8 @@ export class OfferRanking {
 
 /** Compares two nodes by the ranking criteria. Returns a negative number if `a` is better. */
 function compareStandings(a: RankingValues, b: RankingValues): number {
-  return b.required - a.required || a.siblings - b.siblings || b.score - a.score || a.workloads - b.workloads;
+  return b.required - a.required || a.siblings - b.siblings || b.policy - a.policy || b.score - a.score ||
+    a.workloads - b.workloads;
 }
 
 function policyPoints(score: number): number {

@@ -141,9 +141,11 @@ Deno.test("spreading outweighs free memory", () => {
 });
 
 Deno.test("replicas of a service run on different nodes, even if one has much more memory and the image", () => {
-  const placing = placement([candidate("a"), candidate("b")], {}, {
-    siblings: () => new Map([["a", 21], ["b", 20]]),
-  });
+  const placing = placement(
+    [candidate("a"), candidate("b")],
+    {},
+    { siblings: () => new Map([["a", 21], ["b", 20]]) },
+  );
   placing.ask();
   placing.offered("a", offer(8, { imagePresent: true }));
   assert.deepEqual([placing.isGoodEnough, placing.silentWithFewerSiblings()], [false, ["b"]]);
@@ -263,6 +265,20 @@ Deno.test("policy scores outweigh memory and images, but not spreading", () => {
   };
   assert.deepEqual(order({}), ["c", "a", "b", "d"]);
   assert.deepEqual(order({ spread: "node" }), ["d", "c", "a", "b"]);
+});
+
+Deno.test("rule 6c: replicas are spread before a policy's score counts", () => {
+  const scores: Record<string, number> = { a: 0.9, b: 0.1, c: 0.5 };
+  const placing = placement(
+    Object.keys(scores).map((id) => candidate(id)),
+    {},
+    { policy: { judge: (_request, { id }) => ({ score: scores[id] }) }, siblings: () => new Map([["a", 1]]) },
+  );
+  placing.ask();
+  placing.offered("a", offer(8));
+  assert.deepEqual(placing.silentWithFewerSiblings().sort(), ["b", "c"]);
+  for (const id of ["b", "c"]) placing.offered(id, offer(8));
+  assert.deepEqual(placing.order(), ["c", "b", "a"]);
 });
 
 Deno.test("the previous node is awaited and preferred, unless replicas would not be spread", () => {

@@ -284,6 +284,7 @@ export class Round {
       }
       const nodeId = this.#ranking.next();
       if (nodeId !== undefined) {
+        if (this.#rejectIfFull(nodeId)) continue;
         this.#choose(nodeId);
         return nodeId;
       }
@@ -302,6 +303,7 @@ export class Round {
         throw this.#ranking.error();
       }
       if (this.isAlone && this.#isSure) {
+        if (this.#rejectIfFull(asked[0])) continue;
         this.#spread?.choose(asked[0]);
         return asked[0];
       }
@@ -330,6 +332,13 @@ export class Round {
    */
   #isUnresponsive(nodeId: string): boolean {
     return this.#shared.retriesOf(nodeId) >= ASK_AGAIN_MS.length;
+  }
+
+  /** Rejects a node that may get no further replica of the service, and returns whether it did. */
+  #rejectIfFull(nodeId: string): boolean {
+    const reason = this.#spread?.refusal(nodeId);
+    if (reason !== undefined) this.#ranking.refused(nodeId, reason);
+    return reason !== undefined;
   }
 
   #choose(nodeId: string): void {

@@ -2,7 +2,7 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
-import { hasData } from "../../spec/directories.ts";
+import { hasData, maxReplicasPerNode } from "../../spec/directories.ts";
 import { areNumbered, otherMembers, statefulSets } from "../../storage/volumes/stateful_sets.ts";
 import { SharedOffers } from "./shared_offers.ts";
 
@@ -56,6 +56,8 @@ export interface Spread extends Disposable {
    * Other members of the replica's stateful set add a fraction below 1, so they only break ties.
    */
   counts(): ReadonlyMap<string, number>;
+  /** Returns why a node may get no further replica of the service; undefined if it may. */
+  refusal(nodeId: string): string | undefined;
   /**
    * Records that the replica is being started on a node. Returns how many other replicas of the service that
    * node may have. This limit is sent to the node with the start request.
@@ -99,7 +101,7 @@ export class Spreading {
     const { replica } = request;
     if (replica === undefined) return undefined;
     const { application } = replica;
-    const { ids, rest } = this.#siblings(application, id);
+    const { ids, rest, isAlone } = this.#siblings(application, id);
     if (ids.length === 0) return undefined;
     const earlier = [...ids, ...rest].map((other) => this.#placing.get(other)?.chosen);
     const chosen = Promise.withResolvers<void>();
@@ -137,6 +139,11 @@ export class Spreading {
         }
         return counted;
       },
+      refusal(nodeId) {
+        const max = maxReplicasPerNode(request);
+        if (isAlone || (counts().get(nodeId) ?? 0) < max) return undefined;
+        return `it has as many replicas of "${replica.service}" as max_replicas_per_node allows (${max})`;
+      },
       choose(nodeId) {
         own.nodeId = nodeId;
         chosen.resolve();
@@ -161,9 +168,10 @@ export class Spreading {
    * - the replicas in its stateful set
    *
    * `ids` is the first set that is not empty, and `rest` has the members of the later sets. For example,
-   * Redis and its Sentinels should all be spread out, but keeping the Sentinels apart matters most.
+   * Redis and its Sentinels should all be spread out, but keeping the Sentinels apart matters most. `isAlone`
+   * is set if the service has no other replica.
    */
-  #siblings(application: string, id: string): { ids: string[]; rest: string[] } {
+  #siblings(application: string, id: string): { ids: string[]; rest: string[]; isAlone?: boolean } {
     const { apps, core } = this.#options;
     // Find the replica's service by looking for the replica's id in all revisions. The revision named in its
     // spawn request may not list the current replicas, because a replica keeps that request when the service
@@ -185,7 +193,8 @@ export class Spreading {
       otherMembers(sets, (replica) => replica.id === id).map((replica) => replica.id),
     ].map((ids) => ids.filter((other) => other !== id));
     const ids = circles.find(({ length }) => length > 0) ?? [];
-    return { ids, rest: [...new Set(circles.flat()).difference(new Set(ids))] };
+    const rest = [...new Set(circles.flat()).difference(new Set(ids))];
+    return { ids, rest, isAlone: circles[0].length === 0 };
   }
 
   #count(application: string, ids: readonly string[]): Map<string, number> {

@@ -7,7 +7,7 @@
 import { posix } from "node:path";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { overlap } from "../../../runtime/lib/paths.ts";
-import { isSurelyDatabase } from "../../../runtime/volumes/databases.ts";
+import { databaseAt } from "../../../runtime/volumes/databases.ts";
 
 /** The paths in a volume to which services can write, each with a leading slash. */
 export interface WrittenPaths {
@@ -29,7 +29,8 @@ export function writtenPaths(
     const { mounts, env, imageRef } = service.template;
     return mounts.filter(({ type, source, readOnly }) => type === "volume" && source === volume && !readOnly)
       .map(({ subpath, target }) => {
-        const isDatabase = (service.replicas || 1) === 1 && isSurelyDatabase(target, { env, imageRef });
+        const isDatabase = (service.replicas || 1) === 1 &&
+          databaseAt(target, { env, imageRef }) !== undefined;
         return { path: posix.resolve("/", subpath), database: isDatabase ? service : undefined };
       });
   });

@@ -2,9 +2,11 @@ import { posix } from "node:path";
 import { commonDirectory, isPinned, overlaps, writtenDirectories } from "../../../agent/spec/directories.ts";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { printable } from "../../output/mod.ts";
+import { MAX_WORKLOADS } from "../../../agent/spec/limits.ts";
+import { parseInteger } from "../../parse/values.ts";
 import type { ServiceDraft } from "../service_draft.ts";
 import { volumeEntry } from "./volume_entry.ts";
-import { entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
+import { entryOf, invalid, itemsOf, parsedBy, textOf, type Value } from "../value.ts";
 
 /**
  * Reads `x-hypercore.shared_folders`: host directories and network shares that several replicas may write
@@ -53,11 +55,12 @@ export function readExcludedDirectories(value: Value, { template, service }: Ser
  * Applies `max_replicas_per_node` from a service's `deploy` section. Its effect depends on whether bind
  * mounts tie the service to one node.
  */
-export function completeDirectories({ section, project, template }: ServiceDraft): void {
+export function completeDirectories({ section, template }: ServiceDraft): void {
   const deploy = entryOf(section, "deploy");
   const maximum = entryOf(entryOf(deploy, "placement"), "max_replicas_per_node");
-  template.onePerNode = maximum !== undefined && textOf(maximum) === "1" && template.mounts.some(isPinned);
-  if (maximum !== undefined && !template.onePerNode) project.notes.action(maximum, "it has no effect");
+  const count = maximum === undefined ? 0 : parsedBy(maximum, (text) => parseInteger(text, 0, MAX_WORKLOADS));
+  template.onePerNode = count === 1 && template.mounts.some(isPinned);
+  if (!template.onePerNode) template.maxPerNode = count;
 }
 
 /**

@@ -140,27 +140,32 @@ export const INSTEAD_OF_MOUNTING =
   "mount the file system on a node, and give the service its path";
 
 /**
- * Mounts a volume with `driver_opts: {type: tmpfs}`. A tmpfs belongs to one container, so a volume that would be
- * shared is rejected. `owner` is the name of the service that lists the mount.
+ * Mounts a volume with `driver_opts: {type: tmpfs}`. Only one that is mounted several times remains a volume,
+ * which keeps its services on one node. `owner` is the name of the service that lists the mount.
  */
 function mountMemory(
   entry: VolumeEntry,
   { draft, owner, options }: { draft: ServiceDraft; owner: string; options: Value },
 ): void {
-  const { sections, notes } = draft.project;
+  const { name, model, sections, notes } = draft.project;
   const entries = sections.flatMap((section) => itemsOf(entryOf(section, "volumes"))).map(volumeEntry);
   const mounts = entries.filter(({ type, source }) => type === "volume" && source === entry.source);
-  if (mounts.length > 1 || owner !== draft.service.name) {
-    throw invalid(
-      options,
-      "a tmpfs volume cannot be shared, and this one is mounted several times; " +
-        "remove driver_opts to share it on the node's disk, or give each service its own tmpfs",
-    );
-  }
+  const lenders = sections.flatMap((section) => itemsOf(entryOf(section, "volumes_from")))
+    .map((item) => entryOf(entryOf(model, "services"), textOf(item).split(":")[0])?.path);
+  const isBorrowed = owner !== draft.service.name || lenders.includes(draft.section.path);
   const given = entryOf(options, "o");
   const parse = (text: string) => parseTmpfs(`${entry.target}:exec,${text}`);
   notes.detail(options, "the tmpfs begins empty, without the files of the image");
-  addMount(draft, entry, given === undefined ? parse("") : parsedBy(given, parse));
+  const tmpfs = given === undefined ? parse("") : parsedBy(given, parse);
+  if (mounts.length === 1 && !isBorrowed) return addMount(draft, entry, tmpfs);
+  const { readOnly, sizeBytes, tmpfsOptions = [] } = tmpfs;
+  addMount(draft, entry, {
+    ...entry.volume,
+    type: "volume",
+    source: `${name}_${entry.source}`,
+    readOnly,
+    tmpfsOptions: [...tmpfsOptions, ...sizeBytes ? [`size=${sizeBytes}`] : []],
+  });
 }
 
 /**

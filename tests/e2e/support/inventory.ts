@@ -43,7 +43,8 @@ async function everything(agent: LiveAgent): Promise<Inventory> {
   for await (
     const { info } of client.snapshots.list({ snapshotter: OVERLAYFS }, { timeoutMs: DEADLINE_MS })
   ) {
-    snapshots.push(...info.map(({ name }) => name));
+    // A move keeps the old container's files on purpose.
+    snapshots.push(...info.map(({ name }) => name).filter((name) => !name.startsWith("hypercore-kept-")));
   }
   const run = async (program: string, ...args: string[]) => (await host.run(program, ...args)).stdout;
   const links = await run("ip", "-br", "link");

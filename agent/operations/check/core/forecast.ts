@@ -178,8 +178,12 @@ export class Forecast {
     workload: WorkloadInfo,
     { obstacle, failover }: { obstacle?: Blocker; failover: FailoverDecision },
   ): PredictedOutcome {
-    const { state, request, volumes } = workload;
+    const { state, request } = workload;
     const nodeId = workload.nodeId!;
+    // A volume in a tmpfs has no data to lose.
+    const volumes = workload.volumes.filter(({ register }) =>
+      !request.mounts.some(({ source, tmpfsOptions }) => source === register.name && tmpfsOptions.length > 0)
+    );
     // Find the host directories that the workload writes to, whose data would not fail over. Skip managed
     // directories, because the forecast for the application that owns them already reports what happens to
     // their data.
