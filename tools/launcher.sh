@@ -148,7 +148,7 @@ flags='@FLAGS@'
 program=commands
 case ${1:-} in
   agent | cluster) program=agent ;;
-  up | deploy) program=deploy ;;
+  up | deploy | run | down) program=deploy ;;
   list | ps | logs | exec) program=everyday ;;
   attach | cp | extend | inspect | port-forward | stats | events) program=simple ;;
   audit | certificates | token | context | login | logout | secret | settings | webhook) program=simple ;;

@@ -4,10 +4,10 @@
 # The program blocks its thread for a second while the monitor runs. Node reports this second as the largest delay. Deno takes samples at the
 # requested resolution, but none contains this second. Metrics and alerts that are built on this histogram therefore always look healthy.
 #
-# Seen:  Node 20.20.2: largest delay 1010 ms
-#        Deno 2.9.11: largest delay 1 ms
+# Seen:  Node 26.15.1: largest delay 1006 ms
+#        Deno 2.9.11: largest delay 0 ms
 #
-# Needs npm and the node that runs it.
+# Needs npm, the node that runs it, and an idle machine: on an overloaded one, Deno has once reported the second.
 set -euo pipefail
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

@@ -40,7 +40,7 @@ export function invocation(
 /** Names the cache of Deno that a command uses. As in tools/launcher.sh, each program and each set of flags has its own. */
 export function cacheNameOf(args: readonly string[]): string {
   if (["agent", "cluster"].includes(args[0])) return "agent";
-  return smallProgramOf(args) ?? (["up", "deploy"].includes(args[0]) ? "deploy" : "commands");
+  return smallProgramOf(args) ?? (["up", "deploy", "run", "down"].includes(args[0]) ? "deploy" : "commands");
 }
 
 /** Returns the flags with which tools/launcher.sh runs a command of a bundle. */
