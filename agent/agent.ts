@@ -15,7 +15,7 @@ import { imageStore, type OpenImagesOptions, openRuntime } from "../runtime/mod.
 import { parseSubnet } from "../runtime/network/subnet.ts";
 import { KernelTunnel } from "../runtime/network/tunnel/mod.ts";
 import { openFilesLimit } from "../runtime/oci/spec.ts";
-import { STARTED_DATA_FORMAT } from "../runtime/lib/formats.ts";
+import { FORMATS } from "../runtime/lib/formats.ts";
 import { enableListenerMigration, raiseKernelLimits } from "../runtime/machine/kernel_limits.ts";
 import { findFloatingLeftovers, hasContainers, removeSubnet } from "../runtime/machine/host_leftovers.ts";
 import { VOLUMES_DIR, VolumeStore } from "../runtime/volumes/mod.ts";
@@ -137,7 +137,7 @@ async function runOnce(config: AgentConfig, options: AgentOptions): Promise<"sto
   await Promise.race([checked.promise, end.promise]);
   await options.onReady?.();
   // Not earlier, because `upgrade` restores the previous version after a failed start only if the format is unchanged.
-  await markDataFormat(config.dataDir, STARTED_DATA_FORMAT).catch(
+  await markDataFormat(config.dataDir, FORMATS.data).catch(
     onFailure(options.log).warn("cannot raise the format of the data directory"),
   );
   using _trimming = returnFreeMemory();
@@ -178,7 +178,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   const token = config.insecure ? undefined : config.token ?? await loadToken(dataDir);
   const identity = await LiveIdentity.open(config.identityFile ?? `${dataDir}/${IDENTITY_FILE}`);
   const keys = await openKeys(config, { identity, ...routes, log, signal });
-  // Up to here, the agent has changed nothing that release 0.4.0 uses, so the node can still go back to it.
+  // Up to here, the agent has changed nothing that an earlier release uses, so the node can still go back to it.
   await refuseOutdatedPeers(dataDir, { identity, keys, log, signal });
   await enableListenerMigration().catch(
     onFailure(log).warn("connections that arrive during an upgrade or a change of certificates may be reset"),
@@ -266,10 +266,10 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   const { membership } = node.cluster;
   const membersAre = () => {
     proxy.setAlone(membership.participants().size <= 1 && node.knownHosts().length === 0);
-    access.membersAre([...membership.participants().values()], [
-      ...node.knownHosts(),
-      ...config.entry?.addresses ?? [],
-    ]);
+    access.membersAre(
+      [...membership.participants().values()],
+      [...node.knownHosts(), ...config.entry?.addresses ?? []],
+    );
   };
   stack.defer(membership.listen({ members: membersAre }));
   membersAre();

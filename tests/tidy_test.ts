@@ -426,7 +426,6 @@ Deno.test("code does not search the texts of notes, states and findings for word
   );
   const found = code.filter(({ text }) => search.test(withoutComments(text)));
   assert.deepEqual(found.map(({ path }) => path).sort(), [
-    "agent/cluster/state/shared_events.ts", // notes that a node of 0.5.0 sends
     "agent/operations/history/core/past_events.ts", // notes that 0.5.0 has stored
     "cli/commands/monitoring/events.ts", // searches for the names that the user gives
   ]);

@@ -18,7 +18,6 @@ import { workloadOfVolume } from "../../runtime/volumes/generated_names.ts";
 import { isVm } from "../spec/vm.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
 import { isForeign } from "../cluster/core/tags.ts";
-import { featureLevelOf, KEEPS_NAMED_VOLUMES_LEVEL } from "../cluster/core/upgrades.ts";
 import type { CoreDriver } from "../cluster/state/core_driver.ts";
 import type { SerfMember } from "../cluster/state/serf_member.ts";
 import type { StateFetcher } from "../cluster/state/state_fetcher.ts";
@@ -128,10 +127,6 @@ export class ClusterCalls {
       driver.tombstone({ id, generation });
       return node;
     }
-    const hasNamedVolumes = requestedVolumes(sourceRequest ?? { mounts: [] }).some((name) =>
-      workloadOfVolume(name) !== id
-    );
-    if (removeVolumes && hasNamedVolumes) this.#requireKeepsNamedVolumes(id, nodeId);
     const graceMs = options.graceMs ?? sourceRequest?.stopGraceMs ?? DEFAULT_GRACE_MS;
     const syncMs = isVm(sourceRequest ?? {}) ? GUEST_SYNC_MS : 0;
     const maySuspend = syncMs > 0 && sourceRequest!.sleepAfterMs > 0;
@@ -155,15 +150,6 @@ export class ClusterCalls {
       const reason = `workload "${id}" will be stopped as soon as the node is back`;
       throw cannot(`reach node "${nodeName}"`, "unavailable", reason, { cause: error });
     }
-  }
-
-  /** Throws `precondition` if a node would delete the named volumes of a workload together with its anonymous ones. */
-  #requireKeepsNamedVolumes(id: string, nodeId: string): void {
-    const { name, header } = this.#options.view.node(nodeId);
-    if (featureLevelOf(header?.tags ?? {}) >= KEEPS_NAMED_VOLUMES_LEVEL) return;
-    const reason =
-      `node "${name}" runs an earlier release, which would delete its named volumes too; stop it without them`;
-    throw cannot(`remove the volumes of workload "${id}"`, "precondition", reason);
   }
 
   list(): NodesStateResponse {

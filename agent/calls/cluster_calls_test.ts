@@ -1,8 +1,7 @@
 import assert from "node:assert/strict";
 import type { CallOptions } from "@connectrpc/connect";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { create } from "@bufbuild/protobuf";
-import { ClusterService, VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { fake, fakeClients } from "../../tests/support/fake.ts";
 import type { ListedInstance } from "../cluster/core/reads.ts";
 import { member, workload } from "../cluster/core/testing.ts";
@@ -50,25 +49,4 @@ Deno.test("a stop waits for a slow node, and for the removal of volumes as long 
   await calls.stop("w", { graceMs: 1_000 });
   await calls.stop("w", { graceMs: 1_000, isController: true });
   assert.deepEqual(timeouts, [NO_TIMEOUT, 61_000, 31_000]);
-});
-
-Deno.test("a node that would delete named volumes is not asked to remove any", async () => {
-  const state = workload("w");
-  state.sourceRequest = create(VmSpawnRequestSchema, {
-    mounts: [{ type: "volume", source: "pg", target: "/pg" }],
-  });
-  const instance = { nodeId: "b", nodeName: "b", isSelf: false, isLive: true, workload: state };
-  const stopAtLevel = (level: string) =>
-    new ClusterCalls(fake<ClusterCallsOptions>({
-      view: {
-        find: () => instance as ListedInstance,
-        node: () => ({ name: "b", header: { tags: { "hc.features": level } } }),
-      },
-      membership: { members: () => new Map([["b", member("b")]]) },
-      network: { client: fakeClients(ClusterService, () => ({ stop: () => Promise.resolve({}) })) },
-      states: { catchUp: () => Promise.resolve() },
-      schedules: { find: () => undefined },
-    })).stop("w", { removeVolumes: true });
-  await assert.rejects(stopAtLevel("1"), /would delete its named volumes too/);
-  await stopAtLevel("2");
 });

@@ -206,7 +206,6 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
     records,
     network,
     networks,
-    subnets,
     interfaces: () => Deno.networkInterfaces(),
     floatingAddresses: config.entry?.addresses ?? [],
     syncRoutes: () => manager.syncRoutes(),

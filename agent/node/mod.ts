@@ -10,7 +10,6 @@ import type { Ballast } from "../../runtime/machine/ballast.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
 import type { RuntimeCheck } from "../../runtime/container/runtime_check.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import { untilAborted } from "../../runtime/lib/async.ts";
 import { formatHostPort } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { BlockStore } from "../../runtime/mirror/contract.ts";
@@ -47,10 +46,8 @@ import { adoptWorkloads, openWorkloads } from "../workloads/mod.ts";
 import { NodeAddresses } from "./addresses.ts";
 import { connectGossip, logJoinHint } from "./cluster_gossip.ts";
 import { openDeployment } from "./deployment.ts";
-import { guardAgainstDowngrade, guardRequest } from "./downgrade_guard.ts";
 import { eraseIfRemoved } from "./erasure.ts";
 import { GARBAGE_INTERVAL_MS } from "./garbage.ts";
-import { convertLabels, releasesOf } from "./label_conversion.ts";
 import { LabelKey } from "./label_key.ts";
 import { callsOfStorage, type ClusterSubsystems, LaterSubsystems } from "./later_subsystems.ts";
 import { AgentMetrics } from "./metrics.ts";
@@ -182,20 +179,8 @@ export async function startNode(
   const localTrust = await openLocalTrust(node, { ...machine, later: { onChange, candidates } });
   const disk = await openLocalStorage(node, { ...machine, manager: () => manager, later });
   const ports = openHostPorts(node, { proxy, networks, later });
-  const labelCipher = await LabelKey.open({
-    dataDir: config.dataDir,
-    releases: (signal) => untilAborted(later.joined.promise, signal).then(() => releasesOf(cluster)),
-    log,
-  });
-  const workloads = await openWorkloads(node, {
-    ...machine,
-    localTrust,
-    disk,
-    ports,
-    labelCipher,
-    beforeStoring: (request) => guardRequest(config.dataDir, request),
-    later,
-  });
+  const labelCipher = await LabelKey.open(config.dataDir);
+  const workloads = await openWorkloads(node, { ...machine, localTrust, disk, ports, labelCipher, later });
   const { manager, workloadSecrets } = workloads;
   const { signatures } = localTrust;
   const proofs = recordUsage(node, { ...machine, manager, later });
@@ -245,9 +230,6 @@ export async function startNode(
     portAccess: network.portAccess,
     apiTags: () => later.apiTags,
   });
-  stack.use(
-    guardAgainstDowngrade({ dataDir: config.dataDir, records: cluster.records, log }),
-  );
   const operations = openOperations(node, {
     ...machine,
     cluster,
@@ -331,7 +313,8 @@ export async function startNode(
   later.apiTags = tags;
   onChange();
   later.endStart();
-  stack.use(convertLabels({ cluster, manager, labelKey: labelCipher, log }));
+  // Last, so that an upgrade whose agent does not start can still restore a release that encrypts no labels.
+  manager.sealLabels();
   // On disposal, first hand the ingress over to another node, while this node can still serve clients.
   stack.defer(() => network.entry.resign());
 

@@ -1,6 +1,6 @@
 /**
- * Keeps an agent from starting beside agents of release 0.4.0. They speak the same protocol version, but lack calls
- * and fields on which this release relies. The `upgrade` of 0.4.0 does not know that, but restores its own version if
+ * Keeps an agent from starting beside agents of releases before 0.6.0. They speak the same protocol version, but lack
+ * calls and fields on which this release relies. Their `upgrade` does not know that, but restores its own version if
  * the new agent exits without having raised the data format. See docs/guides/maintenance.md.
  *
  * @module
@@ -10,7 +10,7 @@ import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { connectTls } from "../../runtime/deno/tls_connect.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { cannot, reasonOf } from "../../runtime/lib/errors.ts";
-import { STARTED_DATA_FORMAT } from "../../runtime/lib/formats.ts";
+import { FORMATS } from "../../runtime/lib/formats.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { featureLevelOf } from "../cluster/core/upgrades.ts";
@@ -30,6 +30,8 @@ import { readDataFormat } from "./data_format.ts";
 
 /** Time in which the members must respond, in milliseconds. A member that does not respond counts as down. */
 const RESPONSE_MS = 5_000;
+/** The lowest feature level with which this release works, which is that of 0.6.0. */
+const OLDEST_LEVEL = 2;
 
 export interface OutdatedPeersOptions {
   identity: NodeIdentity;
@@ -39,14 +41,14 @@ export interface OutdatedPeersOptions {
 }
 
 /**
- * Throws `precondition` if a known member, or the member that has just enrolled this node, runs an agent of 0.4.0.
+ * Throws `precondition` if a known member, or the member that has just enrolled this node, runs a release before 0.6.0.
  * Writes nothing, and takes no part in gossip.
  *
- * Asks nobody once the data directory has {@linkcode STARTED_DATA_FORMAT}. Such a node cannot go back to 0.4.0, so an
+ * Asks nobody once the data directory has this build's format. Such a node cannot go back that far, so an
  * outdated member must not keep it from starting. `check` names that member instead.
  */
 export async function refuseOutdatedPeers(dataDir: string, options: OutdatedPeersOptions): Promise<void> {
-  if (Number(await readDataFormat(dataDir)) >= STARTED_DATA_FORMAT) return;
+  if (Number(await readDataFormat(dataDir)) >= FORMATS.data) return;
   const { keys: { enrolment }, log } = options;
   const members = enrolment === undefined
     ? (await KnownAddresses.open(`${dataDir}/${CLUSTER_DIR}/${ADDRESSES_FILE}`, log)).all
@@ -59,15 +61,18 @@ export async function refuseOutdatedPeers(dataDir: string, options: OutdatedPeer
     try {
       const state = await places.run(() => fetchState({ nodeId, ...address }, { ...options, signal }));
       // An agent that has not published its first state yet has neither a capacity nor tags.
-      if (state?.capacity && featureLevelOf(state.tags) === 0) outdated.push(state.node?.name ?? nodeId);
+      if (state?.capacity && featureLevelOf(state.tags) < OLDEST_LEVEL) {
+        outdated.push(state.node?.name ?? nodeId);
+      }
     } catch (error) {
       log.debug("cannot ask a member for its release", { ...address, reason: reasonOf(error) });
     }
   }));
   options.signal.throwIfAborted();
   if (outdated.length === 0) return;
-  const reason = `this release does not work with 0.4.0, which runs on ${outdated.sort().join(", ")}; ` +
-    "upgrade all nodes to 0.5.0 first, or stop all agents and upgrade them at once";
+  const names = outdated.sort().join(", ");
+  const reason = `this release does not work with 0.5.0 or earlier, which runs on ${names}; ` +
+    "upgrade all nodes to 0.6.0 first, or stop all agents and upgrade them at once";
   throw cannot("start", "precondition", reason);
 }
 

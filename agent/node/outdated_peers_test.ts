@@ -5,7 +5,7 @@ import { createSerf } from "../../gossip/mod.ts";
 import type { NodeStateResponseSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { removeAll } from "../../runtime/lib/files.ts";
-import { STARTED_DATA_FORMAT } from "../../runtime/lib/formats.ts";
+import { FORMATS } from "../../runtime/lib/formats.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { fake } from "../../tests/support/fake.ts";
 import { freePort } from "../../tests/support/free_port.ts";
@@ -27,18 +27,18 @@ const KEYS: NodeKeys = { ring: { keys: [TEST_KEY], isNew: false } };
 type State = MessageInitShape<typeof NodeStateResponseSchema>;
 type Member = { nodeId: string; address: HostPort };
 
-Deno.test("an agent names the live members that run 0.4.0 and the remedy, and writes nothing", async () => {
+Deno.test("an agent names the live members that run 0.4.0 or 0.5.0 and the remedy, and writes nothing", async () => {
   await using n2 = await startMember(stateOf("n2", {}));
-  await using n3 = await startMember(stateOf("n3", { [TAG.featureLevel]: "1" }));
-  await using n4 = await startMember(stateOf("n4", {}));
+  await using n3 = await startMember(stateOf("n3", { [TAG.featureLevel]: "2" }));
+  await using n4 = await startMember(stateOf("n4", { [TAG.featureLevel]: "1" }));
   await using dir = await dataDirWith([n4, n3, n2]);
   const files = readdirSync(dir.path, { recursive: true });
-  await assert.rejects(start(dir.path), /runs on n2, n4; upgrade all nodes to 0\.5\.0 first, or stop all/);
+  await assert.rejects(start(dir.path), /runs on n2, n4; upgrade all nodes to 0\.6\.0 first, or stop all/);
   assert.deepEqual(readdirSync(dir.path, { recursive: true }), files);
 });
 
-Deno.test("an agent starts beside later releases, starting agents, dead members and plain Serf", async () => {
-  await using later = await startMember(stateOf("later", { [TAG.featureLevel]: "1" }));
+Deno.test("an agent starts beside 0.6.0, starting agents, dead members and plain Serf", async () => {
+  await using later = await startMember(stateOf("later", { [TAG.featureLevel]: "2" }));
   await using starting = await startMember({ node: { name: "starting" } });
   const [dead, foreign] = [await freePort(), await freePort()].map((port) => ({ host: HOST, port }));
   await using _serf = await createSerf({ name: "serf", bind: foreign, profile: "local" });
@@ -61,7 +61,7 @@ Deno.test("an agent ignores another cluster's 0.4.0 at the address of a member",
 Deno.test("an agent that has started before asks no member for its release", async () => {
   await using n2 = await startMember(stateOf("n2", {}));
   await using dir = await dataDirWith([n2]);
-  await markDataFormat(dir.path, STARTED_DATA_FORMAT);
+  await markDataFormat(dir.path, FORMATS.data);
   await start(dir.path);
   assert.equal(n2.calls(), 0);
 });

@@ -9,12 +9,6 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Principal } from "../rpc/principal.ts";
 
-/**
- * Request header with which the CLI states that a deployment includes every label of the Compose files.
- * Without it, an agent of 0.5.0 assumes that labels were dropped, and hides the services from Docker's socket.
- */
-export const ALL_LABELS_HEADER = "hypercore-all-labels";
-
 /** Returns all labels of a service, including the private ones. */
 export function allLabels({ privateLabels, template }: Service): Record<string, string> {
   return { ...privateLabels, ...template.labels };

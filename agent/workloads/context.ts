@@ -66,8 +66,6 @@ export interface WorkloadManagerOptions {
   /** Manages the volumes of this node. */
   volumes: VolumeProvider;
   labelCipher: LabelCipher;
-  /** Called before a container first stores a request, so that the node can raise its data format. */
-  beforeStoring?: (request: VmSpawnRequest) => Promise<void>;
   /** Decrypts the secrets of workloads. */
   secrets: Pick<WorkloadSecrets, "open">;
   later: HigherSubsystems;

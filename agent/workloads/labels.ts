@@ -32,8 +32,8 @@ export type WorkloadLabels = Record<string, string>;
 /** Encrypts the labels of workloads for containerd's database. */
 export interface LabelCipher {
   /** Does what must precede the encryption of `labels`. Call it before a container first stores them. */
-  prepare(labels: WorkloadLabels, signal: AbortSignal): Promise<void>;
-  /** Returns undefined if there are no labels, or if they must stay readable for an earlier release. */
+  prepare(labels: WorkloadLabels): Promise<void>;
+  /** Returns undefined if there are no labels, or no key yet. */
   seal(labels: WorkloadLabels): string | undefined;
   /** Reverses {@linkcode seal}. Throws `failed` without the right key. */
   unseal(text: string): WorkloadLabels;

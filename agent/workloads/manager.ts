@@ -228,7 +228,7 @@ export class WorkloadManager implements AsyncDisposable {
 
   /** Encrypts, in the background, the labels of the workloads whose containers store them unencrypted. */
   sealLabels(): void {
-    const { workloads, queue, closing, options: { engine, labelCipher } } = this.#context;
+    const { workloads, queue, options: { engine, labelCipher } } = this.#context;
     for (const workload of workloads.values()) {
       const { id, record: { request: { labels } } } = workload;
       if (Object.keys(labels).length === 0 || workload.container?.labels[SEALED_LABEL]) continue;
@@ -238,7 +238,7 @@ export class WorkloadManager implements AsyncDisposable {
         () =>
           queue.run(id, async () => {
             if (workloads.get(id) !== workload || workload.phase === "stopping") return;
-            await labelCipher.prepare(labels, closing.signal);
+            await labelCipher.prepare(labels);
             await engine.setLabels(id, requestLabels(workload.record.request, labelCipher));
           }),
       );

@@ -492,10 +492,3 @@ Deno.test("a service needs its reservation and free memory, and a spawn its limi
   use(first, 95);
   await assert.rejects(service(0n), /8 MiB of memory are requested, and 5 of/);
 });
-
-Deno.test("a preview says that it has compared the mounts, which a node of 0.5.0 relies on", async () => {
-  const { manager } = await startManager();
-  await using _manager = manager;
-  const answer = await manager.preview(create(PreviewRequestSchema, { comparesMounts: true }));
-  assert.equal(answer.hasComparedMounts, true);
-});

@@ -58,7 +58,6 @@ export interface WorkloadsOptions extends
       | "runtimeCheck"
       | "ballast"
       | "labelCipher"
-      | "beforeStoring"
     >
   > {
   localTrust: { policies: { gate: AdmissionPolicies } };
@@ -98,7 +97,6 @@ export async function openWorkloads(
     volumes,
     secrets,
     labelCipher: options.labelCipher,
-    beforeStoring: options.beforeStoring,
     backupProgram,
     runtimeCheck,
     ballast,

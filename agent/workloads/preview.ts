@@ -65,7 +65,6 @@ export async function preview(
   );
   return create(PreviewResponseSchema, {
     verdicts,
-    hasComparedMounts: comparesMounts,
     freeMilliCpus: milliCpus,
     freeMemoryBytes: BigInt(memoryBytes),
     usedMemoryMib: context.memory.usedMib(replacedIds.filter((id) => context.workloads.has(id))),

@@ -274,10 +274,9 @@ async function createContainer(
   workload: Workload,
   { secrets, admission, permit, ...options }: AdmittedStart & { secrets: OpenedSecrets; permit: Disposable },
 ): Promise<ContainerInfo> {
-  const { ledger, options: { engine, volumes, labelCipher, beforeStoring } } = context;
+  const { ledger, options: { engine, volumes, labelCipher } } = context;
   const { id, spec, record } = workload;
-  await beforeStoring?.(record.request);
-  await labelCipher.prepare(record.request.labels, workload.abort.signal);
+  await labelCipher.prepare(record.request.labels);
   await volumes.readDirectories?.note(record.request);
   const acquired = await volumes.acquire(spec.mounts, {
     application: owningApplication(spec),

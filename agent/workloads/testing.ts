@@ -346,7 +346,7 @@ export async function startManager(
   return { manager, engine, proxy, sleepGates, clock };
 }
 
-/** Leaves the labels of workloads unencrypted, as in a cluster with an earlier release. */
+/** Leaves the labels of workloads unencrypted. */
 export const NO_CIPHER: WorkloadManagerOptions["labelCipher"] = {
   prepare: () => Promise.resolve(),
   seal: () => undefined,

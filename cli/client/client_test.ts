@@ -2,9 +2,6 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import net from "node:net";
 import { Code, ConnectError } from "@connectrpc/connect";
-import { connectNodeAdapter } from "@connectrpc/connect-node";
-import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import http2 from "../../runtime/deno/http2.ts";
 import { toConnectError } from "../../agent/rpc/errors.ts";
 import { cannot, RuntimeError } from "../../runtime/lib/errors.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
@@ -144,16 +141,4 @@ Deno.test("an error of the agent about another server is not taken for a failure
     ["list"],
   );
   assert.equal(err, "hypercore: Cannot list workloads: the registry says: connection refused\n");
-});
-
-Deno.test("an error of an agent of 0.5.0 is printed unchanged, although it has no header", async () => {
-  const message = 'Cannot create task "w9": containerd does not answer (connect ECONNREFUSED /c.sock)';
-  const stop = () => Promise.reject(new ConnectError(message, Code.Unavailable));
-  await using server = http2.createServer(
-    connectNodeAdapter({ routes: (router) => router.service(ClusterService, { stop }) }),
-  );
-  await once(server.listen(0, "127.0.0.1"), "listening");
-  const { port } = server.address() as net.AddressInfo;
-  const { err } = await runCli(["stop", "w9", "--api", `127.0.0.1:${port}`]);
-  assert.equal(err, `hypercore: ${message}\n`);
 });

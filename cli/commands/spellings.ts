@@ -32,9 +32,8 @@ export function addSpellings(command: CommandUnknownOpts): void {
   command.commands.forEach(addSpellings);
 }
 
-/** Maps command names that users know from Docker, Kubernetes, Serf or version 0.4.0 to the Hypercore command to suggest. */
+/** Maps command names that users know from Docker, Kubernetes or Serf to the Hypercore command to suggest. */
 const OTHER_NAMES = new Map(Object.entries({
-  "backups": "backup list",
   "compose": "the command without 'compose', such as 'hypercore up'",
   "delete": "remove",
   "describe": "inspect",
@@ -46,20 +45,8 @@ const OTHER_NAMES = new Map(Object.entries({
   "rmi": "image rm",
   "status": "check",
   "volume move": '"hypercore move ID --to NODE", which moves a workload with its volumes',
-  ...movedTo("gossip", ["force-leave", "keygen", "keys", "query", "reachability", "rtt"]),
-  ...movedTo("node", [
-    "info",
-    "cordon",
-    "uncordon",
-    "drain",
-    "join",
-    "leave",
-    "join-token",
-    "identity",
-    "attest",
-  ]),
-  ...movedTo("node", ["revoke", "review", "confirm", "discard"]),
-  ...movedTo("backup", ["restore", "acknowledge", "offsite", "recover"]),
+  ...inGroup("gossip", ["force-leave", "keygen", "keys", "query", "reachability", "rtt"]),
+  ...inGroup("node", ["info", "cordon", "uncordon", "drain", "join", "leave"]),
 }));
 
 /**
@@ -67,12 +54,9 @@ const OTHER_NAMES = new Map(Object.entries({
  * suggestion.
  */
 export function suggestedCommand(parent: CommandUnknownOpts, word: string): string | undefined {
-  if (parent.parent !== null) return OTHER_NAMES.get(`${parent.name()} ${word}`);
-  // In version 0.4.0, `members` had subcommands, such as `members revoke`.
-  const subcommand = word === "members" ? OTHER_NAMES.get(parent.args[1]) : undefined;
-  return subcommand ?? OTHER_NAMES.get(word);
+  return OTHER_NAMES.get(parent.parent === null ? word : `${parent.name()} ${word}`);
 }
 
-function movedTo(group: string, names: readonly string[]): Record<string, string> {
+function inGroup(group: string, names: readonly string[]): Record<string, string> {
   return Object.fromEntries(names.map((name) => [name, `${group} ${name}`]));
 }

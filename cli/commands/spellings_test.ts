@@ -39,16 +39,10 @@ Deno.test("every command, argument and flag of version 0.4.0 is accepted under i
   }
 });
 
-Deno.test("a spelling of version 0.4.0 gets an error that names the new one", async () => {
+Deno.test("a command of Serf or Kubernetes gets an error that names ours", async () => {
   const spellings = [
     ["members --json", "node list"],
-    ["backups shop", "backup list"],
-    ...["revoke", "review", "confirm", "discard"].map((name) => [`members ${name} n1`, `node ${name}`]),
-    ...["info", "cordon", "uncordon", "drain", "join", "leave", "join-token", "identity", "attest"]
-      .map((name) => [name, `node ${name}`]),
-    ...["restore", "acknowledge", "offsite", "recover"].map((
-      name,
-    ) => [`${name} shop --yes`, `backup ${name}`]),
+    ...["info", "cordon", "uncordon", "drain", "join", "leave"].map((name) => [name, `node ${name}`]),
   ];
   for (const [old, current] of spellings) {
     const args = old.split(" ");

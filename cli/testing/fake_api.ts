@@ -22,6 +22,7 @@ import { PolicyService } from "../../proto/gen/hypercore/v1/policy_pb.ts";
 import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
 import { BackupService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
+import { PreviewService } from "../../proto/gen/hypercore/v1/preview_pb.ts";
 import { SecretService } from "../../proto/gen/hypercore/v1/secret_pb.ts";
 import { RemovalService } from "../../proto/gen/hypercore/v1/removal_pb.ts";
 import { ScheduleService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
@@ -43,6 +44,7 @@ export interface FakeApi {
   policies?: Partial<ServiceImpl<typeof PolicyService>>;
   audits?: Partial<ServiceImpl<typeof AuditService>>;
   tokens?: Partial<ServiceImpl<typeof TokenService>>;
+  previews?: Partial<ServiceImpl<typeof PreviewService>>;
   volumes?: Partial<ServiceImpl<typeof VolumeService>>;
   stats?: Partial<ServiceImpl<typeof StatsService>>;
   backups?: Partial<ServiceImpl<typeof BackupService>>;
@@ -78,6 +80,7 @@ export async function serveFakeApi(fake: FakeApi): Promise<{ address: string } &
       router.service(PolicyService, fake.policies ?? {});
       router.service(AuditService, fake.audits ?? {});
       router.service(TokenService, fake.tokens ?? {});
+      router.service(PreviewService, fake.previews ?? {});
       router.service(VolumeService, fake.volumes ?? {});
       router.service(StatsService, fake.stats ?? {});
       router.service(BackupService, fake.backups ?? {});

@@ -1714,7 +1714,6 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.PreviewResponse.free_addresses": "Number of free workload addresses, including those in subnets that the node can still claim.",
   "hypercore.v1.PreviewResponse.address_remedy": "What an operator can do to get more addresses.",
   "hypercore.v1.PreviewResponse.used_memory_mib": "Memory that each workload to be replaced uses, in MiB, by workload id.",
-  "hypercore.v1.PreviewResponse.has_compared_mounts": "Whether the called node has compared the mounts and filled in services_on_same_data in the verdicts. A\nnode with version 0.4.0 cannot do that.",
   "hypercore.v1.SourcePaths.application": "In a request: the application that would mount the paths, if any.",
   "hypercore.v1.Verdict.refusal": "Why the node would reject the workload, not considering ports; empty if it would accept the workload.",
   "hypercore.v1.Verdict.port_refusal": "Why the node cannot open one of the workload's host ports; empty if it can.",

@@ -5,7 +5,7 @@
  *
  * @module
  */
-import { Code, ConnectError } from "@connectrpc/connect";
+import { ConnectError } from "@connectrpc/connect";
 
 /** Name of the response header or trailer that carries the error tag of a failed call. */
 export const ERROR_TAG_HEADER = "hypercore-error-tag";
@@ -21,10 +21,6 @@ export type MessageForm =
 
 /** Headers for a `ConnectError` whose message names the failed action. */
 export const WHOLE_MESSAGE = { [AGENT_ERROR_HEADER]: "whole" } as const;
-
-/** Matches the messages with which the Connect library ends a call on the server. */
-const OF_LIBRARY =
-  /^(the operation timed out|protocol error|message size|timeout \d|(parse|serialize) binary)/;
 
 /** Name of the header that carries {@linkcode nodesOf} a failed call, as the keys of a query string. */
 const NODES_HEADER = "hypercore-error-nodes";
@@ -95,15 +91,9 @@ export function nodesOf(error: unknown): string[] {
   return [...new Set([...own, ...nodesOf(error.cause)])];
 }
 
-/**
- * Returns the form of a failed call's message. An agent of 0.5.0 sends no header. Its errors differ from failures of the
- * connection by their gRPC status, and count as whole.
- */
-export function formOf({ metadata, code, rawMessage }: ConnectError): MessageForm {
-  const form = metadata.get(AGENT_ERROR_HEADER);
-  if (form !== null) return form as MessageForm;
-  const isOfLibrary = code === Code.Unimplemented || OF_LIBRARY.test(rawMessage);
-  return metadata.has("grpc-status") && !isOfLibrary ? "whole" : "foreign";
+/** Returns the form of a failed call's message. */
+export function formOf({ metadata }: ConnectError): MessageForm {
+  return metadata.get(AGENT_ERROR_HEADER) as MessageForm | null ?? "foreign";
 }
 
 /** Returns the headers with which an agent sends an error. */

@@ -2,31 +2,16 @@
 export const FORMATS = {
   /**
    * Format version of everything that a node stores: its data and state directories, and the labels of its
-   * containers. A node stays at {@linkcode STARTED_DATA_FORMAT} until its cluster needs this version.
+   * containers. An agent writes it once it has started.
    */
   data: 5,
-  /** Format of the snapshots in an offsite backup repository. A snapshot has {@linkcode INITIAL_OFFSITE_FORMAT} if it can. */
+  /** Format of the snapshots in an offsite backup repository. */
   offsite: 3,
   /** Format of the file in which the CLI stores a user's contexts. */
   contexts: 1,
   /** Version of the protocol between agents. At most 255, because the handshake encodes it in one byte. */
   protocol: 4,
 } as const;
-
-/**
- * The data format that an agent writes once it has started. Release 0.5.0 reads it, so a node can go back to that
- * release until agent/node/downgrade_guard.ts or agent/node/label_key.ts raises the version.
- */
-export const STARTED_DATA_FORMAT = 4;
-/** The data format of a node that encrypts the labels of its containers. Release 0.5.0 does not read it. */
-export const SEALED_LABELS_DATA_FORMAT = 5;
-/** The data format of a node that stores an application or workload beyond the limits of release 0.5.0. */
-export const RAISED_LIMITS_DATA_FORMAT = 5;
-
-/** The format of the offsite snapshots that releases 0.4.0 and 0.5.0 can recover. */
-export const INITIAL_OFFSITE_FORMAT = 2;
-/** The format of an offsite snapshot with an application or workload beyond the limits of release 0.5.0. */
-export const RAISED_LIMITS_OFFSITE_FORMAT = 3;
 
 /** A version number for each versioned format, such as the data directory and the protocol between nodes. */
 export type Formats = Record<keyof typeof FORMATS, number>;

@@ -56,10 +56,10 @@ Deno.test("the Docker socket gets all labels of a service, or does not list it",
   const workloads = async () => (await clientOf(node, ClusterService).list({}, AS_ROOT)).states[0].workloads;
   const token = (await cli("token create ci --role operate --scope shop,shop-* --image web")).out.trim();
 
-  await t.step("the node announces its feature level, or 0.5.0 would take it for 0.4.0", async () => {
+  await t.step("the node announces its feature level, on which 0.6.0 relies", async () => {
     const { states } = await clientOf(node, ClusterService).list({}, AS_ROOT);
     const { featureLevel } = await apps.getFolders({ application: "shop" }, AS_ROOT);
-    assert.deepEqual([states[0].tags["hc.features"], featureLevel], ["2", 2]);
+    assert.deepEqual([states[0].tags["hc.features"], featureLevel], ["3", 3]);
   });
 
   await t.step("all labels are stored, and those within the limits reach the replicas", async () => {

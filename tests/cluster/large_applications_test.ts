@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { readDataFormat } from "../../agent/node/data_format.ts";
 import { failoverGroups } from "../../agent/operations/offsite/saved_mirroring.ts";
-import { formatOf, recoverRecords, savedRecords } from "../../agent/operations/offsite/saved_records.ts";
+import { recoverRecords, savedRecords } from "../../agent/operations/offsite/saved_records.ts";
 import { AppStore } from "../../agent/apps/store/app_store.ts";
 import { MAX_DOMAINS } from "../../agent/spec/limits.ts";
 import { until } from "../support/until.ts";
@@ -14,7 +14,6 @@ Deno.test("services whose variables exceed a record deploy, roll back and recove
     fileBytes: 192_000,
     async recover(lost, { running: { records } }) {
       const saved = { records: savedRecords(lost.running.records), workloads: [] };
-      assert.deepEqual([formatOf(saved), formatOf({ records: [], workloads: [] })], [3, 2]);
       assert.deepEqual(failoverGroups(["data"], saved), [["data"]]);
       await recoverRecords(saved.records, {
         records,

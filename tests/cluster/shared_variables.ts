@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { readDataFormat } from "../../agent/node/data_format.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
@@ -67,9 +66,6 @@ export async function shareVariables(
   await cli("rollback shop");
   assertAllHave(variables, 1);
   await untilRecordsAgree(nodes);
-  for (const { dataDir } of nodes) {
-    await until("the node cannot go back to 0.5.0", async () => await readDataFormat(dataDir) === "5");
-  }
 
   await using recovered = await startNodes(["n3"]);
   const started = variablesOn(recovered.nodes);

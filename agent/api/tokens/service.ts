@@ -1,10 +1,9 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import { SettingsPeerService } from "../../../proto/gen/hypercore/v1/settings_pb.ts";
-import type { TokenLimits, TokenService } from "../../../proto/gen/hypercore/v1/token_pb.ts";
+import type { TokenService } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import { TOKEN_PREFIX } from "../../cluster/secrets/token_records.ts";
-import { membersBelow } from "../../cluster/core/upgrades.ts";
 import { EXPIRY_WAIT_MS, takeWithin } from "../../cluster/state/locks.ts";
 import type { ClientApi } from "../../rpc/access.ts";
 import { askNodes } from "../../rpc/ask_nodes.ts";
@@ -14,12 +13,9 @@ import { missingRight } from "../guard.ts";
 import { accessTable } from "../interceptors.ts";
 import type { ApiKey } from "../tls/own_certificate.ts";
 import type { ApiTokens } from "./api_tokens.ts";
-import { hasLimits } from "./token_rules.ts";
 
 /** How long another node has to fetch a changed token, in milliseconds. */
 const DELIVERY_MS = 5_000;
-/** The feature level from which a node enforces the limits of tokens. */
-const SCOPE_LIMITS_LEVEL = 2;
 
 export interface TokenServiceOptions {
   tokens: ApiTokens;
@@ -37,7 +33,6 @@ export function tokenService(
   return {
     async create(request, context) {
       const { name } = request;
-      requireLimitsKnown(request.limits, { cluster, action: `create token "${name.slice(0, 64)}"` });
       const createdBy = clientName(context) ?? "";
       const given = { ...request, ttlMs: Number(request.ttlMs), createdBy, pin: await key.pin() };
       const [token, unconfirmedNodes] = await changeEverywhere(name, cluster, () => tokens.create(given));
@@ -46,7 +41,6 @@ export function tokenService(
     async update(request) {
       const { name } = request;
       const action = `update token "${name.slice(0, 64)}"`;
-      requireLimitsKnown(request.limits, { cluster, action });
       if (!cluster.core.hasMajority) {
         const reason = "this node reaches no majority of the cluster, and could bring back a token that " +
           "the others have removed; use another node, or remove the token and create a new one";
@@ -114,17 +108,4 @@ async function changeEverywhere<T>(
   } finally {
     await lock.release(writer);
   }
-}
-
-/** Throws `precondition` if a request sets a limit that a member would not enforce. */
-function requireLimitsKnown(
-  limits: TokenLimits | undefined,
-  { cluster, action }: Pick<TokenServiceOptions, "cluster"> & { action: string },
-): void {
-  const outdated = membersBelow(cluster.core, SCOPE_LIMITS_LEVEL).map(({ name }) => name).sort();
-  if (!hasLimits(limits) || outdated.length === 0) return;
-  const reason = `limits need a newer release of Hypercore on every node; first upgrade ${
-    outdated.join(", ")
-  }`;
-  throw cannot(action, "precondition", reason);
 }

@@ -63,7 +63,7 @@ export function parseRights(
   return { ...grants, managesData, limits };
 }
 
-export function hasLimits({ cpus, memoryBytes, replicas }: Limits = {}): boolean {
+function hasLimits({ cpus, memoryBytes, replicas }: Limits = {}): boolean {
   return Boolean(cpus || memoryBytes || replicas);
 }
 

@@ -15,7 +15,7 @@ export interface RestoreFacts {
   stoppedWarnings?: readonly string[];
 }
 
-/** Words what a restore will do. The CLI also calls this, for an agent that is too old to have previews. */
+/** Words what a restore will do. */
 export function restorePreview(
   { application, atMs, folders, hasImages, stoppedWarnings = [] }: RestoreFacts,
 ): Preview {

@@ -72,7 +72,7 @@ export class ChangeApplier {
       requireStorable(revision, { ...options, core });
       // Nothing may prevent a repair or a rollback, which are the ways out of a failure.
       if (!options.isRepair && !draft.asked.isRollback) {
-        requirePartialStorable(revision, { core, action: options.action, bases: draft.current?.bases ?? [] });
+        requirePartialStorable(revision, { action: options.action, bases: draft.current?.bases ?? [] });
       }
       const growth = store.revisions.growthOf(name, { key, value: revision }, contents);
       using capacity = await this.#options.garbage.reserve(name, growth, options);

@@ -33,7 +33,6 @@ import { activityOf, baseOf, type Current, currentOf, findService, servicesOf } 
 import { ChangeApplier } from "./apply.ts";
 import { requireTranslatedRoutes } from "./translated_routes.ts";
 import { withDeployedLabelPlaces } from "./label_places.ts";
-import { membersBelow, SEALED_LABELS_LEVEL } from "../../cluster/core/upgrades.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 
 export interface DeployOptions
@@ -104,7 +103,6 @@ export class Deployer {
         withDeployedLabelPlaces(service, {
           before: current && servicesOf(current).find(({ name }) => name === service.name),
           isRecreated: recreated.includes(service.name),
-          areLabelsSealed: membersBelow(this.#options.core, SEALED_LABELS_LEVEL).length === 0,
         })
       );
       const selection = merge === undefined || options.takeOver !== undefined

@@ -12,28 +12,20 @@ export interface LabelPlacesOptions {
   before: Service | undefined;
   /** Whether the client has asked to replace the service's replicas. */
   isRecreated: boolean;
-  /** Whether all members encrypt the labels of their workloads. */
-  areLabelsSealed: boolean;
 }
 
 /**
  * Returns a service with its labels stored where its deployed version has them, if moving them would replace
- * the replicas for no other reason, or would publish a credential unencrypted.
+ * the replicas for no other reason.
  */
 export function withDeployedLabelPlaces(
   service: Service,
-  { before, isRecreated, areLabelsSealed }: LabelPlacesOptions,
+  { before, isRecreated }: LabelPlacesOptions,
 ): Service {
   if (before === undefined) return service;
   const [earlier, all] = [allLabels(before), allLabels(service)];
   const isInTemplate = (name: string) => Object.hasOwn(before.template.labels, name);
   const isUnchanged = Object.keys({ ...before.template.labels, ...service.template.labels })
     .every((name) => earlier[name] === all[name]);
-  if (isUnchanged && !isRecreated) return withPrivateLabels(service, (name) => !isInTemplate(name));
-  if (areLabelsSealed) return service;
-  return withPrivateLabels(
-    service,
-    (name) =>
-      !Object.hasOwn(service.template.labels, name) || (Object.hasOwn(earlier, name) && !isInTemplate(name)),
-  );
+  return isUnchanged && !isRecreated ? withPrivateLabels(service, (name) => !isInTemplate(name)) : service;
 }

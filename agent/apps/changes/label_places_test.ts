@@ -16,7 +16,6 @@ function stored(
   const service = withDeployedLabelPlaces(given, {
     before,
     isRecreated: false,
-    areLabelsSealed: true,
     ...options,
   });
   return [service.template.labels, service.privateLabels];
@@ -34,9 +33,4 @@ Deno.test("a private label moves into the template when labels change, or on req
   assert.deepEqual(stored({ team: "a", key: "2" }), [{ team: "a", key: "2" }, {}]);
   assert.deepEqual(stored({ key: "1" }), [{ key: "1" }, {}]);
   assert.deepEqual(stored({ team: "a", key: "1" }, { isRecreated: true }), [{ team: "a", key: "1" }, {}]);
-});
-
-Deno.test("a private label stays private while a member would publish it unencrypted", () => {
-  const labels = { team: "b", key: "2", tier: "db" };
-  assert.deepEqual(stored(labels, { areLabelsSealed: false }), [{ team: "b", tier: "db" }, { key: "2" }]);
 });

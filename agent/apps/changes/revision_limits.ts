@@ -10,15 +10,14 @@ import {
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import { MAX_VALUE_BYTES } from "../../cluster/records/core/limits.ts";
-import { requireUpgraded } from "../../cluster/core/upgrades.ts";
-import { RAISED_LIMITS_LEVEL } from "../../cluster/state/raised_limits.ts";
 import { MAX_BACKUP_VOLUMES } from "../../spec/backup_plan.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { onNode } from "../core/global_services.ts";
-import { encodeCompact, encodeRevision, raisedLimitInRevision } from "../store/revision_encoding.ts";
+import { encodeCompact, encodeRevision } from "../store/revision_encoding.ts";
 import { desiredReplicas, slotIdOf } from "../core/situation.ts";
 import type { AppChangesOptions } from "./types.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
+import { requireUpgraded } from "../../cluster/core/upgrades.ts";
 
 /** Has the length of the digests that a rollout adds to its revision. */
 const SOME_DIGEST = `sha256:${"0".repeat(64)}`;
@@ -48,8 +47,6 @@ export function requireStorable(
       "or split the application";
     throw cannot(action, "invalid", reason);
   }
-  const feature = isRepair ? undefined : raisedLimitInRevision(bytes);
-  if (feature !== undefined) requireUpgraded(core, { action, feature, level: RAISED_LIMITS_LEVEL });
 }
 
 /**
@@ -59,10 +56,7 @@ export function requireStorable(
  */
 export function requirePartialStorable(
   revision: AppRevision,
-  { core, action, bases }: Pick<AppChangesOptions, "core"> & {
-    action: string;
-    bases: readonly AppRevision[];
-  },
+  { action, bases }: { action: string; bases: readonly AppRevision[] },
 ): void {
   if (bases.length === 0) return;
   const versions = possibleReleases(withDigests(revision), bases.map(withDigests));
@@ -82,10 +76,6 @@ export function requirePartialStorable(
       "at a time, or move long variables, labels and commands into secrets or files";
     throw cannot(action, "invalid", reason);
   }
-  const feature = `an update whose old and new replicas have more than ${
-    MAX_VALUE_BYTES / 1024
-  } KiB of definitions`;
-  requireUpgraded(core, { action, feature, level: RAISED_LIMITS_LEVEL });
 }
 
 /** Returns, for each service, the releases of which a partial revision has at most one, each at its largest. */

@@ -3,8 +3,6 @@ import { create, equals, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { type AppRevision, AppRevisionSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { MAX_VALUE_BYTES } from "../../cluster/records/core/limits.ts";
-import type { NodeSummary } from "../../cluster/core/reads.ts";
-import { TAG } from "../../cluster/core/tags.ts";
 import { MAX_BACKUP_VOLUMES } from "../../spec/backup_plan.ts";
 import { decodeRevision, encodeRevision } from "../store/revision_encoding.ts";
 import { requireBackupsFit, requirePartialStorable, requireStorable } from "./revision_limits.ts";
@@ -12,6 +10,7 @@ import type { AppChangesOptions } from "./types.ts";
 
 const SHARED = Array.from({ length: 200 }, (_, at) => `V${at}=${"x".repeat(75)}`);
 const action = 'deploy "shop"';
+const core = fake<AppChangesOptions["core"]>({});
 
 function revisionOf(count: number, templateOf: (at: number) => object): AppRevision {
   const services = Array.from({ length: count }, (_, at) => ({
@@ -21,24 +20,10 @@ function revisionOf(count: number, templateOf: (at: number) => object): AppRevis
   return create(AppRevisionSchema, { services });
 }
 
-/** Returns a cluster whose other member, n2, announces a feature level. */
-function coreWith(level: string): AppChangesOptions["core"] {
-  const header = { tags: { [TAG.featureLevel]: level } };
-  const n2 = fake<NodeSummary>({
-    id: "2",
-    name: "n2",
-    isSelf: false,
-    kind: "hypercore",
-    life: "live",
-    header,
-  });
-  return fake<AppChangesOptions["core"]>({ nodes: () => [n2] });
-}
-
-Deno.test("a revision that fits into a record is stored as release 0.5.0 stores it", () => {
+Deno.test("a revision that fits into a record is stored as a plain message", () => {
   const revision = revisionOf(30, () => ({ env: SHARED }));
   assert.deepEqual(encodeRevision(revision), toBinary(AppRevisionSchema, revision));
-  requireStorable(revision, { core: coreWith("1"), action });
+  requireStorable(revision, { core, action });
 });
 
 Deno.test("a larger revision has each variable once, and is read back whole", () => {
@@ -48,24 +33,11 @@ Deno.test("a larger revision has each variable once, and is read back whole", ()
   const bytes = encodeRevision(revision);
   assert.ok(bytes.length < 40_000);
   assert.ok(equals(AppRevisionSchema, decodeRevision(bytes), revision));
-  assert.throws(() => fromBinary(AppRevisionSchema, bytes), "release 0.5.0 must not find a revision in it");
+  assert.throws(() => fromBinary(AppRevisionSchema, bytes), "it cannot be taken for a plain one");
   assert.throws(() => decodeRevision(bytes.subarray(0, -1)));
 });
 
-Deno.test("what release 0.5.0 cannot read is rejected until all members are upgraded", () => {
-  const domains = Array.from({ length: 11 }, (_, at) => `d${at}.example.org`);
-  for (const revision of [revisionOf(40, () => ({ env: SHARED })), revisionOf(1, () => ({ domains }))]) {
-    assert.throws(() => requireStorable(revision, { core: coreWith("1"), action }), {
-      code: "precondition",
-      message: /needs a newer release of Hypercore on every node; first upgrade n2$/,
-    });
-    requireStorable(revision, { core: coreWith("1"), action, isRepair: true });
-    requireStorable(revision, { core: coreWith("2"), action });
-  }
-});
-
 Deno.test("rule 8: a revision must fit into a record, also once its images are pinned", () => {
-  const core = coreWith("2");
   const sized = (bytes: number) => revisionOf(4, (at) => ({ args: [at === 0 ? "x".repeat(bytes) : ""] }));
   const nearlyFull = sized(MAX_VALUE_BYTES - 200);
   assert.ok(encodeRevision(nearlyFull).length <= MAX_VALUE_BYTES);
@@ -87,26 +59,20 @@ function withIds(revision: AppRevision, prefix: string, replicas = 1): AppRevisi
 Deno.test("an update is rejected if the partial revision of its failure could exceed a record", () => {
   const large = (prefix: string, first: number) =>
     withIds(revisionOf(8, (at) => ({ args: at % 2 === first ? ["x".repeat(100_000)] : [] })), prefix);
-  const options = { core: coreWith("2"), action, bases: [large("old", 0)] };
-  requireStorable(large("new", 1), options);
+  const options = { action, bases: [large("old", 0)] };
+  requireStorable(large("new", 1), { core, action });
   assert.throws(() => requirePartialStorable(large("new", 1), options), {
     code: "invalid",
     message: /if the update fails, .* the limit is 512 KiB; change fewer services/,
   });
-  requirePartialStorable(large("new", 0), { ...options, core: coreWith("1") });
+  requirePartialStorable(large("new", 0), options);
 });
 
-Deno.test("an update whose partial revision could be compact waits until all members are upgraded", () => {
+Deno.test("an update whose partial revision must be compact is accepted", () => {
   const replicated = (prefix: string) =>
     withIds(revisionOf(1, () => ({ env: SHARED, args: ["x".repeat(20_000)] })), prefix, 40);
   const [before, after] = [replicated("old"), replicated("new")];
-  const options = { core: coreWith("1"), action, bases: [before] };
-  assert.throws(() => requirePartialStorable(after, options), {
-    code: "precondition",
-    message: /upgrade n2$/,
-  });
-  requirePartialStorable(replicated("old"), options);
-  requirePartialStorable(after, { ...options, core: coreWith("2") });
+  requirePartialStorable(after, { action, bases: [before] });
 
   const [{ replicaIds, service }] = before.services;
   after.services[0].outdated = Object.fromEntries(replicaIds.map((id) => [id, service]));

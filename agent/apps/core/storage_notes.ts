@@ -6,7 +6,6 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { firstOf } from "../../../runtime/lib/wording/repeats.ts";
 import type { NodeAttributes } from "../../cluster/state/constraints.ts";
-import { featureLevelOf, SPARE_LEVEL } from "../../cluster/core/upgrades.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { groupsOf } from "../../spec/service_groups.ts";
 import {
@@ -65,7 +64,7 @@ export function storageNotes(templates: readonly VmSpawnRequest[], facts: Storag
         registers: volumes.flatMap((each) => registerOf(each) ?? []),
       });
       const copies = hasSpare(next) ? "2 copies and a spare" : `${next.wanted} copies`;
-      const promise = minCopies === 0 ? defaultPromise(next, facts) : promiseOf(minCopies);
+      const promise = minCopies === 0 ? defaultPromise(next) : promiseOf(minCopies);
       return { name, text: `will be stored on ${nodes} (${copies}); ${promise}` };
     });
   });
@@ -82,13 +81,9 @@ function promiseOf(minCopies: number): string {
     : "without its mirrors, one node confirms writes alone";
 }
 
-function defaultPromise(settings: MirrorSettings, { live }: StorageFacts): string {
+function defaultPromise(settings: MirrorSettings): string {
   const promise = promiseOf(DEFAULT_MIN_COPIES);
-  if (lacksSpare(settings)) return `${promise} only once a third node stores a spare`;
-  const outdated = live.filter(({ tags }) => featureLevelOf(tags) < SPARE_LEVEL).map(({ name }) => name);
-  return outdated.length === 0
-    ? promise
-    : `${promise}, but that is certain only once you upgrade ${listOf(outdated.sort())}`;
+  return lacksSpare(settings) ? `${promise} only once a third node stores a spare` : promise;
 }
 
 /** Names the nodes of a group's `count` copies. Where the cluster will choose among nodes, names all of those. */

@@ -3,7 +3,6 @@ import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Register } from "../../storage/volumes/core/register.ts";
 import { fake } from "../../../tests/support/fake.ts";
-import { FEATURE_LEVEL, TAG } from "../../cluster/core/tags.ts";
 import { type StorageFacts, storageNotes } from "./storage_notes.ts";
 
 const DB = create(VmSpawnRequestSchema, {
@@ -12,7 +11,7 @@ const DB = create(VmSpawnRequestSchema, {
 });
 
 function node(name: string, tags: Record<string, string> = {}) {
-  return { name, tags: { [TAG.featureLevel]: String(FEATURE_LEVEL), ...tags } };
+  return { name, tags };
 }
 
 function notes(facts: Partial<StorageFacts>): string {
@@ -30,6 +29,4 @@ Deno.test("the plan names the nodes of a newly mirrored volume, or the candidate
   const registerOf = () => fake<Register>({ holderName: "n2", mirroring: undefined });
   assert.match(notes({ live, registerOf }), /on n2 and on 2 of the nodes n1, n3, n4 \(/);
   assert.equal(notes({ before: [DB] }), "");
-  const old = node("n3", { [TAG.featureLevel]: "1" });
-  assert.match(notes({ live: [node("n1"), node("n2"), old] }), /certain only once you upgrade n3$/);
 });

@@ -13,7 +13,6 @@ import { ownerByName } from "../../../runtime/volumes/names.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
-import { BORROWED_VOLUMES_LEVEL, membersBelow } from "../../cluster/core/upgrades.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
@@ -25,7 +24,7 @@ const ACTION = "create the schedule";
 
 export interface BorrowingOptions extends UserSources {
   nodeId: string;
-  core: Pick<ClusterCore, "list" | "nodes" | "isMember">;
+  core: Pick<ClusterCore, "list">;
   volumeRecords: Pick<VolumeRecords, "holders">;
   manager: Pick<WorkloadManager, "preview">;
   network: Pick<PeerNetwork, "peer">;
@@ -43,11 +42,6 @@ export async function checkBorrowing(run: VmSpawnRequest, options: BorrowingOpti
   if (owners.size === 0) return [];
   const describe = (name: string) => `volume "${name}" of ${owners.get(name)}`;
   const [first] = owners.keys();
-  const outdated = membersBelow(options.core, BORROWED_VOLUMES_LEVEL).map(({ name }) => name).sort();
-  if (outdated.length > 0) {
-    const reason = `mounting ${describe(first)} needs a newer release of Hypercore on every node`;
-    throw cannot(ACTION, "precondition", `${reason}; first upgrade ${outdated.join(", ")}`);
-  }
   if (run.backup !== undefined) {
     const reason = `its backups would include ${describe(first)}; turn on the owner's backups instead`;
     throw cannot(ACTION, "precondition", reason);

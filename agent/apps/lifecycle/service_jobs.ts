@@ -21,7 +21,6 @@ import { withDirectoryVolumes } from "../../spec/directory_volumes.ts";
 import { commonDirectory, pinnedDirectories } from "../../spec/directories.ts";
 import { mountName } from "../../spec/home/mount_sources.ts";
 import { requireNoExpiryTime } from "../../spec/ttl.ts";
-import { membersBelow, SEALED_LABELS_LEVEL } from "../../cluster/core/upgrades.ts";
 import { withDeployedLabelPlaces } from "../changes/label_places.ts";
 import type { ChangeOptions } from "../changes/types.ts";
 import { contentKeyAfter, withKeyedNames } from "../changes/content_names.ts";
@@ -60,7 +59,7 @@ export interface ServiceJobsOptions extends AppDirectoriesOptions, Pick<External
   volumeRecords: Pick<VolumeRecords, "holders" | "homes">;
   locks: Pick<AppLocks, "take">;
   dataGuard: Pick<DataGuard, "check">;
-  core: Pick<ClusterCore, "replicas" | "list" | "nodes" | "isMember">;
+  core: Pick<ClusterCore, "replicas" | "list">;
   calls: Pick<WorkloadCalls, "stopReplica">;
   states: Pick<Cluster["states"], "catchUp">;
   placer: Pick<Placer, "place">;
@@ -142,7 +141,6 @@ export class ServiceJobs {
     const labelled = withDeployedLabelPlaces(mirrored, {
       before: before.find((each) => each.name === given.name),
       isRecreated: false,
-      areLabelsSealed: membersBelow(core, SEALED_LABELS_LEVEL).length === 0,
     });
     const request = jobRequest(asFirstReplica(labelled, releases), {
       id,

@@ -16,12 +16,8 @@ import {
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CompactRevisionSchema } from "../../../proto/gen/hypercore/v1/compact_revision_pb.ts";
 import { MAX_VALUE_BYTES } from "../../cluster/records/core/limits.ts";
-import { raisedLimitIn } from "../../cluster/state/raised_limits.ts";
 
-/**
- * The first byte of a compact revision. No protobuf message begins with it, so release 0.5.0 finds the record
- * unreadable, instead of taking it for a revision without services.
- */
+/** The first byte of a compact revision. No protobuf message begins with it. */
 const COMPACT_MARK = 0;
 
 /** Encodes a revision. The result can still be too large for a record. */
@@ -83,20 +79,6 @@ function withoutRepeats(release: ServiceRelease): ServiceRelease {
     return [id, isRepeat ? create(ServiceSchema) : outdated[id]];
   });
   return { ...release, outdated: Object.fromEntries(entries) };
-}
-
-/**
- * Returns what keeps release 0.5.0 from reading or running an encoded revision, as the subject of a sentence.
- * Returns undefined if nothing does.
- */
-export function raisedLimitInRevision(bytes: Uint8Array): string | undefined {
-  if (isCompact(bytes)) {
-    return `an application whose services have more than ${
-      MAX_VALUE_BYTES / 1024
-    } KiB with all their variables`;
-  }
-  return templatesOf(decodeRevision(bytes)).map((template) => raisedLimitIn(template, { isService: true }))
-    .find((each) => each !== undefined);
 }
 
 function isCompact(bytes: Uint8Array): boolean {

@@ -3,26 +3,6 @@ import type { ClusterCore } from "./cluster_core.ts";
 import type { NodeSummary } from "./reads.ts";
 import { TAG } from "./tags.ts";
 
-/** The feature level from which a node knows the spare copies of volumes. */
-export const SPARE_LEVEL = 2;
-/** The feature level from which a node keeps named volumes when it removes a workload with its volumes. */
-export const KEEPS_NAMED_VOLUMES_LEVEL = 2;
-/** The feature level from which a node keeps the URLs of bare ports private. */
-export const PRIVATE_URLS_LEVEL = 2;
-/** The feature level from which a node encrypts the labels in its state, and decrypts those of others. */
-export const SEALED_LABELS_LEVEL = 2;
-/** The feature level from which a node keeps closed ports closed to public addresses. */
-export const CLOSED_PORTS_LEVEL = 2;
-/** The feature level from which a node inherits settings from the cluster's first node. */
-export const INHERITED_SETTINGS_LEVEL = 2;
-/** The feature level from which a node deletes its logs and builds of a purged scope. */
-export const SCOPE_PURGE_LEVEL = 2;
-/** The feature level from which a node accepts `runs` in the checkpoint of a proof log. */
-export const CHECKPOINT_RUNS_LEVEL = 2;
-/** The feature level from which a node lets a scheduled job mount the volumes of others. */
-export const BORROWED_VOLUMES_LEVEL = 2;
-/** The feature level from which a node keeps the spare of any image that can fail over. */
-export const SPARE_IMAGES_LEVEL = 2;
 /** The feature level from which a controller counts databases as data, and applies `start-first` to volumes. */
 export const UPDATE_ORDER_LEVEL = 3;
 

@@ -4,7 +4,7 @@ import { createUniversalHandlerClient } from "@connectrpc/connect/protocol";
 import { createTransport } from "@connectrpc/connect/protocol-grpc";
 import { StatsService } from "../../../proto/gen/hypercore/v1/stats_pb.ts";
 import { nodesOf } from "../../../runtime/lib/error_tags.ts";
-import { bareReason, cannot, RuntimeError, wrapError } from "../../../runtime/lib/errors.ts";
+import { bareReason, cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { toConnectError } from "../../rpc/errors.ts";
 import { invalid } from "../../spec/invalid.ts";
@@ -39,14 +39,17 @@ Deno.test("the parts of an error reach the calling node", async () => {
   const { code, message, action, reason, field, value } = await received(
     invalid("user", "a: b", "it is odd"),
   );
-  assert.deepEqual({ code, message, action, reason, field, value }, {
-    code: "invalid",
-    message: 'Cannot accept user "a: b": it is odd',
-    action: 'accept user "a: b"',
-    reason: "it is odd",
-    field: "user",
-    value: "a: b",
-  });
+  assert.deepEqual(
+    { code, message, action, reason, field, value },
+    {
+      code: "invalid",
+      message: 'Cannot accept user "a: b": it is odd',
+      action: 'accept user "a: b"',
+      reason: "it is odd",
+      field: "user",
+      value: "a: b",
+    },
+  );
 });
 
 Deno.test("an error names the called node, and the nodes that this one could not reach", async () => {
@@ -79,17 +82,6 @@ Deno.test("a node that answers with an error does not count as unreachable, howe
 Deno.test("a reason without an action gets that of the call, and only once", async () => {
   const error = await received(await received(new RuntimeError("unavailable", "it is busy")));
   assert.equal(error.message, 'Cannot read on node "n2": it is busy');
-});
-
-Deno.test("an error of an agent of 0.5.0 is no lost connection, and keeps its message across nodes", async () => {
-  const message = "Cannot ask containerd: it does not respond";
-  for (
-    const [sent, code] of [[Code.Unavailable, "unavailable"], [Code.DeadlineExceeded, "timeout"]] as const
-  ) {
-    const error = await receivedAs(new ConnectError(message, sent));
-    assert.deepEqual([error.code, error.message], [code, message]);
-    assert.equal((await received(wrapError(error, code, { suffix: "; wait" }))).message, `${message}; wait`);
-  }
 });
 
 Deno.test("an error of the connection or of the library is not taken for the agent's", async () => {

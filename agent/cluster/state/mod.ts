@@ -181,7 +181,7 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
   afterLeave.defer(enrolled.listen(() => membership.membersChanged()));
   addClusterMetrics(registry, { membership, core, events });
   addSyncMetrics(registry, recordSync);
-  const labels = new SealedLabels({ keys: records.keys, core, log });
+  const labels = new SealedLabels({ keys: records.keys, log });
   const owned = stack.move();
   return {
     membership,

@@ -8,9 +8,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { envEntries, type RoutingVariables, routingVariables } from "../../spec/docker/routing_variables.ts";
 import { type SealingKey, type SealingKeys, sealMessage, unsealMessage } from "../records/sealing.ts";
-import type { ClusterCore } from "../core/cluster_core.ts";
 import { MAX_SEALED_LABELS_BYTES } from "../core/limits.ts";
-import { membersBelow, SEALED_LABELS_LEVEL } from "../core/upgrades.ts";
 
 const CONTEXT = "hypercore/labels/1";
 /** Number of the cluster's latest keys that stay in memory, to open states that were published before a rotation. */
@@ -22,7 +20,6 @@ const SEALING_OVERHEAD_BYTES = 48;
 
 export interface SealedLabelsOptions {
   keys: SealingKeys;
-  core: Pick<ClusterCore, "nodes" | "isMember">;
   log: Log;
 }
 
@@ -35,13 +32,9 @@ export interface SealedLabelsOptions {
 export class SealedLabels {
   /** Called when this node's workloads must be sealed and published again. */
   onChange: () => void = () => {};
-  /** Called when the members or their releases may have changed. */
-  onRefresh: () => void = () => {};
   readonly #options: SealedLabelsOptions;
   /** The cluster's latest keys, the current one first. */
   #keys: SealingKey[];
-  /** False while a member's release can read only labels that are not sealed. */
-  #isSealing = true;
   /** Each encryption gives other bytes, which would count as a change of the workload without this cache. */
   #sealed = new WeakMap<VmSpawnRequest, Uint8Array<ArrayBuffer>>();
   readonly #opened = new WeakMap<WorkloadState, WorkloadState>();
@@ -53,15 +46,11 @@ export class SealedLabels {
     this.#keys = [options.keys.current()];
   }
 
-  /** Call this after a change of the cluster's keys, of its members, or of their releases. */
+  /** Call this after a change of the cluster's keys. */
   refresh(): void {
-    const { keys, core } = this.#options;
-    this.onRefresh();
-    const key = keys.current();
-    const isSealing = membersBelow(core, SEALED_LABELS_LEVEL).length === 0;
-    if (key.id === this.#keys[0].id && isSealing === this.#isSealing) return;
+    const key = this.#options.keys.current();
+    if (key.id === this.#keys[0].id) return;
     this.#keys = [key, ...this.#keys.filter(({ id }) => id !== key.id)].slice(0, MAX_REMEMBERED_KEYS);
-    this.#isSealing = isSealing;
     this.#sealed = new WeakMap();
     this.onChange();
   }
@@ -69,7 +58,7 @@ export class SealedLabels {
   /** Returns the state of a local workload with its labels sealed. `request` is the workload's stored request. */
   seal(state: WorkloadState, request: VmSpawnRequest): WorkloadState {
     const env = request.isListed && !request.replica ? envEntries(routingVariables(request.env)) : [];
-    if (!this.#isSealing || Object.keys(request.labels).length + env.length === 0) return state;
+    if (Object.keys(request.labels).length + env.length === 0) return state;
     const sealedLabels = this.#sealed.getOrInsertComputed(request, () => {
       const content = toBinary(VmSpawnRequestSchema, fittingLabels({ ...request, env }));
       return new Uint8Array(sealMessage(content, { keys: this.#options.keys, context: CONTEXT }));

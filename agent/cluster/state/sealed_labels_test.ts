@@ -1,30 +1,23 @@
 import assert from "node:assert/strict";
-import { create, toBinary } from "@bufbuild/protobuf";
-import {
-  NodeStateResponseSchema,
-  WorkloadStateSchema,
-} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { toBinary } from "@bufbuild/protobuf";
+import { WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { derivedKeys } from "../records/sealing.ts";
 import { publishedWorkload } from "../core/broadcast/published_workload.ts";
 import { MAX_SEALED_LABELS_BYTES } from "../core/limits.ts";
-import type { NodeSummary } from "../core/reads.ts";
-import { TAG } from "../core/tags.ts";
 import { spawnRequest, workload } from "../core/testing.ts";
 import { MAX_REMEMBERED_KEYS, SealedLabels } from "./sealed_labels.ts";
 
 const LABELS = { team: "a", dsn: "password=marker" };
 
-/** A node whose secret and whose peer's feature level a test can change. */
+/** A node whose secret a test can change. */
 class TestNode {
   secret = 1;
-  peerLevel = "2";
   changes = 0;
   readonly warnings: string[] = [];
   readonly labels = new SealedLabels({
     keys: derivedKeys(() => this.secret === 0 ? [] : [new Uint8Array(32).fill(this.secret)]),
-    core: { nodes: () => [this.#peer()], isMember: () => true },
     log: fake<Log>({ warn: (message: string) => void this.warnings.push(message) }),
   });
 
@@ -32,18 +25,13 @@ class TestNode {
     this.labels.onChange = () => this.changes++;
   }
 
-  change(fields: { secret?: number; peerLevel?: string }): void {
+  change(fields: { secret?: number }): void {
     Object.assign(this, fields);
     this.labels.refresh();
   }
 
   publish(sourceRequest = spawnRequest({ labels: LABELS, isListed: true })) {
     return publishedWorkload(this.labels.seal(workload("w", { sourceRequest }), sourceRequest)).state;
-  }
-
-  #peer(): NodeSummary {
-    const header = create(NodeStateResponseSchema, { tags: { [TAG.featureLevel]: this.peerLevel } });
-    return { id: "b", name: "b", isSelf: false, kind: "hypercore", life: "live", header } as NodeSummary;
   }
 }
 
@@ -100,14 +88,6 @@ Deno.test("labels open with a recent key, or once their key arrives", () => {
   }
   for (let secret = 3; secret <= MAX_REMEMBERED_KEYS + 1; secret++) reader.change({ secret });
   assert.deepEqual(reader.labels.open(late).sourceRequest!.labels, {});
-});
-
-Deno.test("labels stay readable for a member with 0.5.0, until it is upgraded", () => {
-  const node = new TestNode();
-  node.change({ peerLevel: "1" });
-  assert.deepEqual([node.publish().sourceRequest!.labels, node.changes], [LABELS, 1]);
-  node.change({ peerLevel: "2" });
-  assert.deepEqual([node.publish().sourceRequest!.labels, node.changes], [{}, 2]);
 });
 
 Deno.test("the longest labels are omitted beyond the limit, and the workload is unlisted", () => {

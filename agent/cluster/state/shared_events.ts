@@ -2,7 +2,6 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { ClusterEventSchema } from "../../../proto/gen/hypercore/v1/cluster_event_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { ownerByName } from "../../../runtime/volumes/names.ts";
 import { type SealingKeys, sealMessage, unsealMessage } from "../records/sealing.ts";
 import { type ClusterEventInit, type ClusterEvents, splitNote } from "./cluster_events.ts";
 import { GOSSIP } from "../core/tags.ts";
@@ -56,8 +55,7 @@ export class SharedEvents {
       const { node, name, event, publicLength, subject } = fromBinary(ClusterEventSchema, content);
       if (event.case !== "note") return events.emit(node, event, { name });
       const { text, privateReason } = splitNote(event.value, publicLength);
-      const about = publicLength === undefined ? subjectOfOldNote(event.value) : subject;
-      events.emit(node, { case: "note", value: text }, { name, privateReason, subject: about });
+      events.emit(node, { case: "note", value: text }, { name, privateReason, subject });
     } catch (error) {
       log.debug("ignoring a damaged event of another node", { reason: reasonOf(error) });
     }
@@ -86,11 +84,4 @@ export class SharedEvents {
     sent.push({ atMs, owner });
     return true;
   }
-}
-
-/** Returns the only application that a note from a node of 0.5.0 mentions, because such a note has no subject. */
-function subjectOfOldNote(note: string): string | undefined {
-  const quoted = note.matchAll(/\b(?:application|volume|workload|service) "([^"/]+)/gi);
-  const [only, other] = new Set(quoted.map(([, name]) => ownerByName(name)));
-  return other === undefined ? only : undefined;
 }

@@ -1,10 +1,8 @@
 import assert from "node:assert/strict";
-import { create, toBinary } from "@bufbuild/protobuf";
-import { ClusterEventSchema } from "../../../proto/gen/hypercore/v1/cluster_event_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { storedEvent, withoutReason } from "../../operations/history/core/past_events.ts";
-import { derivedKeys, sealMessage } from "../records/sealing.ts";
+import { derivedKeys } from "../records/sealing.ts";
 import { ClusterEvents } from "./cluster_events.ts";
 import type { SerfMember } from "./serf_member.ts";
 import { MAX_SHARED_EVENTS, MAX_SHARED_PER_NAME, SharedEvents } from "./shared_events.ts";
@@ -59,15 +57,11 @@ Deno.test("the private reason of a note stays private on other nodes, and in the
   assert.deepEqual([stored.what, withoutReason(stored).what], ["stuck: web: blog", "stuck: web"]);
 });
 
-Deno.test("the subject of a shared note names its application, and its text does only if 0.5.0 has sent it", () => {
+Deno.test("the subject of a shared note names its application, and its text does not", () => {
   const [n1, n2] = [node("n1"), node("n2")];
   const event = { case: "note", value: 'volume "blog_data" was discarded' } as const;
   for (const subject of ["shop_data", undefined]) n1.events.emit("n1", event, { subject, isShared: true });
-  const old = sealMessage(toBinary(ClusterEventSchema, create(ClusterEventSchema, { event })), {
-    keys: derivedKeys(() => [new Uint8Array(32).fill(1)]),
-    context: "hypercore gossip event 1",
-  });
-  for (const payload of [...n1.sent, old]) n2.shared.received({ sourceNode: "n1", payload });
+  for (const payload of n1.sent) n2.shared.received({ sourceNode: "n1", payload });
   const names = n2.events.after(0).events.map((each) => storedEvent(each, (name) => name !== "").name);
-  assert.deepEqual(names, ["shop", "", "blog"]);
+  assert.deepEqual(names, ["shop", ""]);
 });

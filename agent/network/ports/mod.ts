@@ -30,7 +30,7 @@ import {
 } from "../../spec/ports.ts";
 import { type AgentPorts, agentPorts, portNumbers } from "../../spec/host/agent_ports.ts";
 import type { WorkloadPorts } from "../../workloads/routes.ts";
-import { closureAt, type Closures, guardedPorts } from "./closures.ts";
+import { type ClosedHostPorts, closureAt } from "./closures.ts";
 import { PortWaits } from "./port_waits.ts";
 import { SourcePorts } from "./source_ports.ts";
 
@@ -85,7 +85,7 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
   readonly #sourcePorts: SourcePorts;
   readonly #waits = new PortWaits();
   #deadNodes: ReadonlySet<string> = new Set();
-  #closures: Closures = { ports: [], outdatedSubnets: [] };
+  #closures: readonly ClosedHostPorts[] = [];
   /** Whether another program has a closed port of the HTTP proxy, which must be closed once the proxy gets it. */
   #awaitsHttpPort = false;
   #applied?: { served: readonly ServedPort[]; publishers: string; atMs: number };
@@ -210,7 +210,7 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
   }
 
   /** Sets the ports that are closed to public addresses after the next {@linkcode apply}. */
-  setClosures(closures: Closures): void {
+  setClosures(closures: readonly ClosedHostPorts[]): void {
     if (!isDeepStrictEqual(closures, this.#closures)) this.#isStale = true;
     this.#closures = closures;
   }
@@ -248,7 +248,6 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
       forwardedIpv6: ports.flatMap((port) => this.#forwardedIpv6(port)),
       nodeSubnets: this.#options.nodeSubnets(),
       closed: await this.#closed(ports),
-      guarded: guardedPorts(this.#closures, publishers),
       exposed: publishers.flatMap(({ address, published }) =>
         published.map((port) => ({ ...port, address }))
       ),
@@ -265,8 +264,8 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     this.#applied = now;
   }
 
-  #closedHttpPorts(): Closures["ports"] {
-    return this.#closures.ports.filter(({ isOwnHttp, isLeftToFirewall }) => isOwnHttp && !isLeftToFirewall);
+  #closedHttpPorts(): ClosedHostPorts[] {
+    return this.#closures.filter(({ isOwnHttp, isLeftToFirewall }) => isOwnHttp && !isLeftToFirewall);
   }
 
   /** Returns which of the published ports and of the HTTP proxy's exclusive ports this node must close. */

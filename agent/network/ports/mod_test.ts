@@ -30,10 +30,11 @@ function node(settings: Partial<PortSettings> = {}, hopPort?: number) {
     isAddressOf: (_, address) => address.startsWith("10.48.1."),
     bindHosts: ["::"],
     agentPorts: () => agentPorts({ ...PORT_SETTINGS, ...settings }, hopPort),
-    interfaces: () => [{ name: "lo", address: "::1" }, { name: "hc-tunnel", address: "10.48.0.1" }, {
-      name: "eth0",
-      address: LAN,
-    }],
+    interfaces: () => [
+      { name: "lo", address: "::1" },
+      { name: "hc-tunnel", address: "10.48.0.1" },
+      { name: "eth0", address: LAN },
+    ],
   });
   return {
     ports,
@@ -71,12 +72,12 @@ Deno.test("the kernel gets IPv6 clients only for this node's replicas", async ()
     kernel.history[0].forwardedIpv6!.map((
       { hostPort, hosts, targets, hasNoRelay },
     ) => [hostPort, hosts, targets, hasNoRelay]),
-    [[8080, undefined, [NEAR.address], false], [81, ["2001:db8::1"], [], false], [82, undefined, [], false], [
-      20_000,
-      undefined,
-      [NEAR.address],
-      true,
-    ]],
+    [
+      [8080, undefined, [NEAR.address], false],
+      [81, ["2001:db8::1"], [], false],
+      [82, undefined, [], false],
+      [20_000, undefined, [NEAR.address], true],
+    ],
   );
 });
 
@@ -222,7 +223,7 @@ const CLOSED = { ...tcpPort(8080), isIpv6Only: false, isOwnHttp: false, isLeftTo
 
 Deno.test("a port of the HTTP proxy is closed before the proxy listens on it", async () => {
   const { ports, kernel } = node();
-  ports.setClosures({ ports: [{ ...CLOSED, isOwnHttp: true }], outdatedSubnets: [] });
+  ports.setClosures([{ ...CLOSED, isOwnHttp: true }]);
   const closedAtUpdate: unknown[] = [];
   await using sync = new RouteSync({
     proxy: {
@@ -243,18 +244,7 @@ Deno.test("a port of the HTTP proxy is closed before the proxy listens on it", a
 Deno.test("a closed port that another program has on this node stays as it is", async () => {
   const { ports, kernel, apply } = node();
   kernel.sockets = [{ protocol: "tcp", port: 8080 }];
-  ports.setClosures({ ports: [CLOSED], outdatedSubnets: [] });
+  ports.setClosures([CLOSED]);
   await apply([port()]);
   assert.deepEqual(kernel.history.at(-1)!.closed!.map(({ except }) => except), [[8080]]);
-});
-
-Deno.test("the service's node drops the public clients that an outdated node forwards", async () => {
-  const { ports, kernel, apply } = node();
-  ports.setClosures({ ports: [{ ...CLOSED, isLeftToFirewall: true }], outdatedSubnets: ["10.48.1.0/24"] });
-  const guarded = async (...published: ServedPort[]) => {
-    await apply(published, { publishers: [{ ...NEAR, published }] });
-    return kernel.history.at(-1)!.guarded!.map(({ containerPort, sources }) => [containerPort, sources]);
-  };
-  assert.deepEqual(await guarded(port()), [[80, ["10.48.1.0"]]]);
-  assert.deepEqual(await guarded(port(), port({ hostPort: 8081 })), [], "an open port has the same target");
 });

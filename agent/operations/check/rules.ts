@@ -119,7 +119,7 @@ export const RULES: readonly Rule[] = [
   { find: ({ snapshot }) => mountFindings(snapshot), scopes: EVERYWHERE },
   { find: renewals, scopes: EVERYWHERE },
   { find: ({ snapshot }) => visitorFindings(snapshot), scopes: EVERYWHERE },
-  { find: ({ applications, snapshot }) => privateUrlFindings(applications, snapshot), scopes: EVERYWHERE },
+  { find: ({ applications }) => privateUrlFindings(applications), scopes: EVERYWHERE },
   { find: ({ snapshot }) => closedPortFindings(snapshot), scopes: EVERYWHERE },
   { find: blockingFirewalls, scopes: ["application"] },
   { find: ({ snapshot }) => majorityFindings(snapshot), scopes: CLUSTER_WIDE },

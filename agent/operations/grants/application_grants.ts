@@ -12,7 +12,6 @@ import {
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { isWithin } from "../../../runtime/lib/paths.ts";
 import { releasing } from "../../cluster/state/locks.ts";
-import { isUnimplemented } from "../../rpc/errors.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
@@ -203,13 +202,9 @@ async function askNodes<T>(
   return {
     answers: results.flatMap((result) => result.status === "fulfilled" ? [result.value] : []),
     failures: results.flatMap((result, at) =>
-      result.status === "rejected" ? { node: nodes[at].name, reason: failureText(result.reason) } : []
+      result.status === "rejected" ? { node: nodes[at].name, reason: reasonOf(result.reason) } : []
     ),
   };
-}
-
-function failureText(error: unknown): string {
-  return isUnimplemented(error) ? "it runs an earlier version, so upgrade it" : reasonOf(error);
 }
 
 /**

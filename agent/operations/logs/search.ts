@@ -8,7 +8,6 @@ import { AbortScope, allDone } from "../../../runtime/lib/async.ts";
 import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { MAX_SEARCH_LENGTH } from "../../../runtime/lib/wording/log_text.ts";
-import { isUnimplemented } from "../../rpc/errors.ts";
 import type { Scope } from "../../rpc/scope.ts";
 import { formatPosition } from "../../calls/log_position.ts";
 import { firstPage, isFull, type LogScanner, type Match, type Scan } from "./scan.ts";
@@ -22,7 +21,6 @@ export const SCAN_MS = 30_000;
 const CONCURRENT_LOGS = 8;
 /** An offset beyond the end of any log. */
 const END = BigInt(Number.MAX_SAFE_INTEGER);
-const NODE_IS_OLD = "the node must be upgraded to search its logs";
 
 type Options = LogsOptions & { scanner: LogScanner; scope?: Scope; signal: AbortSignal };
 type Response = MessageInitShape<typeof SearchLogsResponseSchema>;
@@ -131,11 +129,7 @@ class SearchPage {
       } catch (error) {
         this.#options.signal.throwIfAborted();
         if (error instanceof RuntimeError && error.code === "not-found") return undefined;
-        const reason = signal.aborted
-          ? NODE_IS_SLOW
-          : isUnimplemented(error)
-          ? NODE_IS_OLD
-          : failureReason(error);
+        const reason = signal.aborted ? NODE_IS_SLOW : failureReason(error);
         this.missing.set(
           log.nodeId,
           this.missing.get(log.nodeId) ?? { node: this.#nodeName(log), reason, names: [] },

@@ -37,7 +37,6 @@ import {
   type RecoveredRecordsOptions,
   recoveredTokens,
   recoverRecords,
-  requireReadable,
 } from "./saved_records.ts";
 import { desiredServices, failoverGroups, mirroringOf } from "./saved_mirroring.ts";
 import { backupsIn, type ClusterSnapshot, newestMark, type Snapshot } from "./snapshots.ts";
@@ -169,7 +168,6 @@ export class Recovery {
     if (resumed === undefined) this.#requireEmpty();
     const backup = resumed ?? chooseBackup(backups, options.atMs);
     const saved = await repository.readCluster(backup.id);
-    requireReadable(saved, this.#options.core);
     const requireEmpty = () => {
       if (resumed === undefined) this.#requireEmpty();
       const name = applicationOfRoot(this.#options.apps, resumed ? saved.records : []);

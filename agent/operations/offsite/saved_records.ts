@@ -6,21 +6,11 @@ import {
   AppRolloutSchema,
   type ServiceRelease,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import {
-  type SavedCluster,
-  type SavedRecord,
-  SavedRecordSchema,
-} from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { INITIAL_OFFSITE_FORMAT, RAISED_LIMITS_OFFSITE_FORMAT } from "../../../runtime/lib/formats.ts";
-import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
-import { requireUpgraded } from "../../cluster/core/upgrades.ts";
-import { RAISED_LIMITS_LEVEL, raisedLimitIn } from "../../cluster/state/raised_limits.ts";
-import { raisedLimitInRevision } from "../../apps/store/revision_encoding.ts";
+import { type SavedRecord, SavedRecordSchema } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { applicationAddresses } from "../../apps/core/addresses.ts";
 import { BY_CLUSTER } from "../../apps/validation/token_changes.ts";
 import { limitsTokens } from "../../spec/home/project_home.ts";
 import type { AppStore } from "../../apps/store/app_store.ts";
-import { REVISION } from "../../apps/store/keys.ts";
 import { numberOf, revisionKey } from "../../cluster/core/revision_key.ts";
 import { RECOVERED_WRITER, type StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records, RecordStore } from "../../cluster/records/records.ts";
@@ -95,30 +85,6 @@ export function savedRecords(
       record,
     ) => saved(record)),
   ];
-}
-
-/** Returns the oldest `offsite` format whose releases can recover a backup. */
-export function formatOf({ records, workloads }: Pick<SavedCluster, "records" | "workloads">): number {
-  const exceeds = workloads.some(({ request }) => raisedLimitIn(request!) !== undefined) ||
-    records.some(({ key, value }) => key.startsWith(REVISION) && needsRaisedLimits(value));
-  return exceeds ? RAISED_LIMITS_OFFSITE_FORMAT : INITIAL_OFFSITE_FORMAT;
-}
-
-/** Throws `precondition` if a member of the recovering cluster could not read or run what a backup has. */
-export function requireReadable(
-  saved: Pick<SavedCluster, "records" | "workloads">,
-  core: Pick<ClusterCore, "nodes" | "isMember">,
-): void {
-  if (formatOf(saved) === INITIAL_OFFSITE_FORMAT) return;
-  requireUpgraded(core, { action: "recover", feature: "this backup", level: RAISED_LIMITS_LEVEL });
-}
-
-function needsRaisedLimits(revision: Uint8Array): boolean {
-  try {
-    return raisedLimitInRevision(revision) !== undefined;
-  } catch {
-    return false; // No release reads a damaged revision, and it must not prevent the backup of the others.
-  }
 }
 
 /**

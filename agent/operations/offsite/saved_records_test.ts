@@ -12,15 +12,13 @@ import { fake } from "../../../tests/support/fake.ts";
 import { ApiTokens } from "../../api/tokens/mod.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { derivedKeys } from "../../cluster/records/sealing.ts";
-import type { NodeSummary } from "../../cluster/core/reads.ts";
 import { revisionKey } from "../../cluster/core/revision_key.ts";
-import { TAG } from "../../cluster/core/tags.ts";
 import { AppStore } from "../../apps/store/app_store.ts";
 import { PortAccessRecords } from "../../network/ports/access/records.ts";
 import { tcpPort } from "../../spec/ports.ts";
 import { UnconfirmedRecords } from "../admin/unconfirmed_records.ts";
 import { OffsiteRecords } from "./offsite_records.ts";
-import { applicationOfRoot, recoverRecords, requireReadable, savedRecords } from "./saved_records.ts";
+import { applicationOfRoot, recoverRecords, savedRecords } from "./saved_records.ts";
 
 type Options = Parameters<typeof recoverRecords>[1];
 
@@ -156,21 +154,4 @@ Deno.test("a continued recovery undoes nothing that was changed or removed meanw
   assert.equal(apps.directories.get("kept").home!.node, "new");
   assert.deepEqual([records.get("schedule/mail"), apps.record("removed")], [undefined, undefined]);
   assert.notEqual(apps.record("waiting"), undefined);
-});
-
-Deno.test("a backup beyond the limits of release 0.5.0 is recovered only if all members are upgraded", () => {
-  const backupWith = (length: number) => {
-    const domains = Array.from({ length }, (_, at) => `d${at}.example.org`);
-    const revision = create(AppRevisionSchema, { services: [{ service: { template: { domains } } }] });
-    const value = toBinary(AppRevisionSchema, revision);
-    return { records: [create(SavedRecordSchema, { key: "app-revision/shop/1-a", value })], workloads: [] };
-  };
-  const coreWith = (level: string) => {
-    const header = { tags: { [TAG.featureLevel]: level } };
-    const n2 = fake<NodeSummary>({ name: "n2", isSelf: false, kind: "hypercore", life: "live", header });
-    return { nodes: () => [n2], isMember: () => true };
-  };
-  assert.throws(() => requireReadable(backupWith(11), coreWith("1")), /Cannot recover: .* first upgrade n2$/);
-  requireReadable(backupWith(10), coreWith("1"));
-  requireReadable(backupWith(11), coreWith("2"));
 });

@@ -5,7 +5,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { type CommandRequest, OutputTooLong, runCommand } from "../../../runtime/lib/command.ts";
 import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { makeDirectory, removeAll } from "../../../runtime/lib/files.ts";
-import { formatRefusal, INITIAL_OFFSITE_FORMAT } from "../../../runtime/lib/formats.ts";
+import { formatRefusal, FORMATS } from "../../../runtime/lib/formats.ts";
 import { authorityPaths, outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
 import { digHoles } from "../../../runtime/volumes/holes.ts";
 import type { Command } from "../../../runtime/volumes/sandbox.ts";
@@ -46,7 +46,6 @@ import { OldResticError, requireRestic, type ResticFeatures } from "../../storag
 import { directoriesInSnapshot } from "../../storage/backups/restorer.ts";
 import { restoredSize, sparseRestore } from "../../storage/backups/sparse_files.ts";
 import type { OnProgress } from "../../../runtime/lib/progress.ts";
-import { formatOf } from "./saved_records.ts";
 
 const CLUSTER_FILE = "cluster.json";
 /** File to which ssh writes its errors. It is needed because restic can exit before it has relayed them. */
@@ -190,10 +189,7 @@ export class TargetRepository implements AsyncDisposable {
 
   async writeCluster(cluster: SavedCluster, tags: readonly string[]): Promise<void> {
     const stdin = toJsonString(SavedClusterSchema, cluster, { prettySpaces: 1 });
-    await this.#backUp(["--stdin", "--stdin-filename", CLUSTER_FILE], tags, {
-      stdin,
-      format: formatOf(cluster),
-    });
+    await this.#backUp(["--stdin", "--stdin-filename", CLUSTER_FILE], tags, { stdin });
   }
 
   async readCluster(snapshot: string): Promise<SavedCluster> {
@@ -315,12 +311,8 @@ export class TargetRepository implements AsyncDisposable {
     await this.#run(["rebuild-index"]);
   }
 
-  async #backUp(
-    args: readonly string[],
-    tags: readonly string[],
-    { format = INITIAL_OFFSITE_FORMAT, ...run }: Run & { format?: number } = {},
-  ): Promise<void> {
-    const all = [...tags, `format=${format}`];
+  async #backUp(args: readonly string[], tags: readonly string[], run: Run = {}): Promise<void> {
+    const all = [...tags, `format=${FORMATS.offsite}`];
     const options = ["--force", "--host", SNAPSHOT_HOST, ...all.flatMap((tag) => ["--tag", tag])];
     await this.#run(["backup", ...options, ...args], run);
   }
@@ -344,10 +336,10 @@ export class TargetRepository implements AsyncDisposable {
     const isSftp = parseTargetAddress(url).kind === "sftp";
     const ssh = isSftp ? ["-o", `sftp.command=ssh -F ssh_config -E ${SSH_LOG} target -s sftp`] : [];
     const confine = (more: readonly string[]) =>
-      this.#confined({ program: "restic", args: ["--quiet", ...ssh, ...args, ...more] }, {
-        writable,
-        source,
-      });
+      this.#confined(
+        { program: "restic", args: ["--quiet", ...ssh, ...args, ...more] },
+        { writable, source },
+      );
     using _reservation = await this.resticProcesses.reserve({ signal: scope.signal });
     let stderr = "";
     try {

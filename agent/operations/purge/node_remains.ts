@@ -5,7 +5,6 @@ import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
-import { membersBelow, SCOPE_PURGE_LEVEL } from "../../cluster/core/upgrades.ts";
 import type { AppStore } from "../../apps/store/app_store.ts";
 import { ownersOfWorkload } from "../../apps/inventory/namesakes.ts";
 import { adviseNodeLost } from "../../spec/advice.ts";
@@ -30,9 +29,8 @@ export async function deleteRemains(
   options: NodeRemainsOptions & { signal: AbortSignal },
 ): Promise<string[]> {
   const { nodeId, core, network, signal } = options;
-  const outdated = new Set(membersBelow(core, SCOPE_PURGE_LEVEL).map(({ id }) => id));
   const nodes = core.nodes().filter(({ id, kind, life }) =>
-    id === nodeId || kind === "hypercore" && life === "live" && !outdated.has(id)
+    id === nodeId || kind === "hypercore" && life === "live"
   );
   const results = await Promise.allSettled(
     nodes.map(({ id }) =>
@@ -56,14 +54,9 @@ export function absentNodes(core: NodeRemainsOptions["core"], what: string): str
   const down = core.nodes().filter(({ id, kind, life }) =>
     kind === "hypercore" && life !== "live" && core.isMember(id)
   );
-  return [
-    ...down.map(({ name }) =>
-      `Node ${name} is down, and may have ${what}. Start it. If it is gone for good, ${adviseNodeLost(name)}.`
-    ),
-    ...membersBelow(core, SCOPE_PURGE_LEVEL).map(({ name }) =>
-      `Node ${name} cannot delete its ${what} until it is upgraded.`
-    ),
-  ];
+  return down.map(({ name }) =>
+    `Node ${name} is down, and may have ${what}. Start it. If it is gone for good, ${adviseNodeLost(name)}.`
+  );
 }
 
 /** Deletes the remains on this node. */

@@ -199,7 +199,7 @@ export class NodeRemoval {
         cause,
       });
     });
-    if (!isSent) yield "its sums of usage are not kept, because all other nodes run an earlier release";
+    if (!isSent) yield "its sums of usage are not kept, because no other node is up";
   }
 
   async #moveBackups(volumeId: string): Promise<void> {

@@ -1,5 +1,4 @@
 import { TAG } from "../../cluster/core/tags.ts";
-import { featureLevelOf, INHERITED_SETTINGS_LEVEL } from "../../cluster/core/upgrades.ts";
 import type { SettingName, SettingValues } from "../../config.ts";
 import { DEFAULT_RESPAWN, SETTING_NAMES } from "../../settings/definitions.ts";
 import { digestOf, YIELDING_BASE_URL } from "../../settings/mod.ts";
@@ -21,11 +20,9 @@ export function differingNodes(
 ): Map<SettingName, string[]> {
   const own = nodes.map(({ tags }) => new URLSearchParams(tags[TAG.settings]));
   const differing = new Map<SettingName, string[]>();
-  // Older releases do not publish a flag that yields, and would seem to differ from those that do.
-  const areUpgraded = nodes.every(({ tags }) => featureLevelOf(tags) >= INHERITED_SETTINGS_LEVEL);
   for (const setting of SETTING_NAMES) {
     const values = cluster[setting];
-    const countsYielding = setting === "cluster-base-url" && values === undefined && areUpgraded;
+    const countsYielding = setting === "cluster-base-url" && values === undefined;
     const digests = own.map((each) =>
       each.get(setting) ?? (countsYielding ? each.get(YIELDING_BASE_URL) : null)
     );

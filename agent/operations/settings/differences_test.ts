@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { FEATURE_LEVEL, TAG } from "../../cluster/core/tags.ts";
+import { TAG } from "../../cluster/core/tags.ts";
 import type { SettingValues } from "../../config.ts";
 import { NodeSettings } from "../../settings/mod.ts";
 import { differingNodes } from "./differences.ts";
@@ -9,7 +9,6 @@ function differing(flags: SettingValues[], cluster: SettingValues = {}) {
     const { ownDigests } = new NodeSettings({ settings, cluster: { respawn: true } });
     const tags = {
       [TAG.settings]: `${new URLSearchParams(ownDigests)}`,
-      [TAG.featureLevel]: `${FEATURE_LEVEL}`,
     };
     return { name: `n${at + 1}`, tags };
   });

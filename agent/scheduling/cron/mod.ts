@@ -95,7 +95,6 @@ export function openSchedules(options: SchedulesOptions): Feature & { scheduler:
     clientApis: [clientApi(ScheduleService, {
       methods: scheduleService({
         schedules,
-        core,
         lockName,
         pinIfPrivileged,
         checkSharing,

@@ -6,9 +6,6 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CreateScheduleRequest, ScheduleService } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
-import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
-import { requireUpgraded } from "../../cluster/core/upgrades.ts";
-import { RAISED_LIMITS_LEVEL, raisedLimitIn } from "../../cluster/state/raised_limits.ts";
 import { CronTimes } from "./cron_times.ts";
 import type { Schedule, ScheduleRecords } from "./schedule_records.ts";
 import { runRequest } from "./scheduler.ts";
@@ -25,7 +22,6 @@ export const MAX_SCHEDULES = 256;
 
 export interface ScheduleServiceOptions {
   schedules: Pick<ScheduleRecords, "list" | "add">;
-  core: Pick<ClusterCore, "nodes" | "isMember">;
   /**
    * Reserves a name for a new scheduled job, until the job's schedule is stored. Throws if the name is taken;
    * see `Uniqueness.lock`.
@@ -74,15 +70,11 @@ async function createSchedule(
   const schedule: Schedule = { id: newId(), times, createdAtMs, createdBy, request, sharedWrites: [] };
   const run = runRequest(schedule, nextMs);
   const spec = parseSpawn(run, { nodeName: request.node, reservedPorts: new Set() });
-  const feature = raisedLimitIn(run);
-  if (feature !== undefined) {
-    requireUpgraded(options.core, { action: "create the schedule", feature, level: RAISED_LIMITS_LEVEL });
-  }
   await workloadSecrets.check(spec.secrets, context.signal);
-  schedule.sharedWrites = await checkSharing({ request: run, spec }, {
-    allowsSharedWrites,
-    signal: context.signal,
-  });
+  schedule.sharedWrites = await checkSharing(
+    { request: run, spec },
+    { allowsSharedWrites, signal: context.signal },
+  );
   schedule.request = await pinIfPrivileged(request, context.signal);
   if (schedules.list().length >= MAX_SCHEDULES) {
     const reason = `the limit of ${MAX_SCHEDULES} schedules is reached; remove unused ones`;

@@ -75,7 +75,7 @@ Deno.test("a drain finishes after its client has gone, and does not tell that cl
   assert.deepEqual([drain.node.ids, drain.node.drain, drain.pending()], [[], undefined, undefined]);
 });
 
-Deno.test("each step says that the drain is stored, which a client of 0.5.0 relies on", async () => {
+Deno.test("each step says that the drain is stored, which the dashboard of 0.6.0 relies on", async () => {
   using time = new FakeTime();
   await using drain = scene(["placing", "started", "moved"]);
   const steps = drain.steps();

@@ -17,8 +17,6 @@ import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
 import { signCommand } from "../../trust/beacon/signed_command.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
-import { requireUpgraded } from "../../cluster/core/upgrades.ts";
-import { RAISED_LIMITS_LEVEL, raisedLimitIn } from "../../cluster/state/raised_limits.ts";
 import { isForeign } from "../../cluster/core/tags.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
@@ -182,14 +180,6 @@ export class Placer {
     requireClusterGrants(given);
     // Parse the request first, so that an invalid request fails before any node is chosen.
     const spec = parseSpawn(given, { nodeName: given.node, reservedPorts: new Set() });
-    const feature = raisedLimitIn(given);
-    if (feature !== undefined) {
-      requireUpgraded(this.#options.core, {
-        action: "spawn the workload",
-        feature,
-        level: RAISED_LIMITS_LEVEL,
-      });
-    }
     if (isScheduled) checkPinnedImage(given);
     else checkClientDigest(given);
     await requireTrustedImage(given, { images, imageRecords });

@@ -12,7 +12,6 @@ import {
 import { PeerService } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { type AskOptions, seededRandom } from "../../../gossip/mod.ts";
 import { fake } from "../../../tests/support/fake.ts";
-import { TAG } from "../../cluster/core/tags.ts";
 import { member } from "../../cluster/core/testing.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
@@ -114,37 +113,4 @@ Deno.test("a placement on another node leaves no listener on its signal", async 
   const { signal } = new AbortController();
   await placer.putBack(REQUEST, { id: "0123456789ab", to: "other", signal });
   assert.deepEqual(getEventListeners(signal, "abort"), []);
-});
-
-Deno.test("a spawn beyond the limits of release 0.5.0 is rejected until all members are upgraded", async () => {
-  const accepted = new Error("the request has reached the check of its secrets");
-  const spawn = (request: VmSpawnRequest, level: string) => {
-    const header = { tags: { [TAG.featureLevel]: level } };
-    return new Placer(fake<PlacerOptions>({
-      core: {
-        nodes: () => [{ id: "2", name: "n2", isSelf: false, kind: "hypercore", life: "live", header }],
-      },
-      imageRecords: { get: () => undefined },
-      workloadSecrets: { check: () => Promise.reject(accepted) },
-    })).spawn(request);
-  };
-  const withDomains = (length: number) => ({
-    domains: Array.from({ length }, (_, at) => `d${at}.example.org`),
-  });
-  const withVolumes = (length: number) => ({
-    backup: {},
-    mounts: Array.from({ length }, (_, at) => ({ type: "volume", source: `v${at}`, target: `/v${at}` })),
-  });
-  for (const [fieldsOf, limit] of [[withDomains, 10], [withVolumes, 8]] as const) {
-    for (const dryRun of [true, false]) {
-      const request = (count: number) =>
-        create(VmSpawnRequestSchema, { imageRef: "web:1", ports: { 80: 80 }, dryRun, ...fieldsOf(count) });
-      await assert.rejects(spawn(request(limit + 1), "1"), {
-        code: "precondition",
-        message: new RegExp(`more than ${limit} .* first upgrade n2$`),
-      });
-      await assert.rejects(spawn(request(limit), "1"), accepted);
-      await assert.rejects(spawn(request(limit + 1), "2"), accepted);
-    }
-  }
 });

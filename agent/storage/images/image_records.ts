@@ -10,7 +10,7 @@ import type { RecordStore } from "../../cluster/records/records.ts";
 const IMAGE_PREFIX = "image/";
 /**
  * Maximum number of records for images that were loaded from archives, without the built ones. Beyond this,
- * the oldest records are deleted. Release 0.5.0 counts the built ones too.
+ * the oldest records are deleted.
  */
 export const MAX_LOADED_IMAGES = 1_000;
 /**

@@ -114,7 +114,6 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
     shared,
     images,
     imageRecords,
-    core,
     engine,
     diskReserve,
     reclaim: garbage.reclaim,

@@ -9,12 +9,9 @@ import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { isBuilt, parseReference } from "../../../runtime/image/reference.ts";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
-import { requireUpgraded } from "../../cluster/core/upgrades.ts";
-import { RAISED_LIMITS_LEVEL } from "../../cluster/state/raised_limits.ts";
 import { denied, exampleName, type Scope } from "../../rpc/scope.ts";
 import { builtImage, ownerOfImage } from "./built_images.ts";
-import { type ImageRecords, MAX_BUILT_IMAGES, MAX_LOADED_IMAGES, type NamedImage } from "./image_records.ts";
+import { type ImageRecords, MAX_BUILT_IMAGES, type NamedImage } from "./image_records.ts";
 import type { Images } from "./images.ts";
 import type { SharedImages } from "./shared_images.ts";
 import type { Image } from "../../../runtime/image/mod.ts";
@@ -35,7 +32,6 @@ export interface ScopedImagesOptions {
   shared: Pick<SharedImages, "load" | "list">;
   images: Pick<Images, "layersOf">;
   imageRecords: Pick<ImageRecords, "list">;
-  core: Pick<ClusterCore, "nodes" | "isMember">;
   engine: Pick<ContainerEngine, "diskLevels">;
   /** Fraction of the disk that must stay free. */
   diskReserve: number;
@@ -114,20 +110,14 @@ export class ScopedImages {
 
   /**
    * Throws `exhausted` if the token's scope or the cluster already has the maximum number of named images. A
-   * further name would push out the record of another application's image. Throws `precondition` if a
-   * member with release 0.5.0 would push one out.
+   * further name would push out the record of another application's image.
    */
   #requireCapacityForName(name: string, scope: ImageScope): void {
     const all = this.#options.imageRecords.list();
     const own = ownNames(all, scope);
     if (own.includes(name)) return;
     if (own.length < MAX_SCOPE_IMAGES && all.filter(({ name }) => isBuilt(name)).length < MAX_BUILT_IMAGES) {
-      if (all.length < MAX_LOADED_IMAGES) return;
-      return requireUpgraded(this.#options.core, {
-        action: `load image "${name}"`,
-        feature: `a cluster with more than ${MAX_LOADED_IMAGES} image names`,
-        level: RAISED_LIMITS_LEVEL,
-      });
+      return;
     }
     const reason = own.length >= MAX_SCOPE_IMAGES
       ? `the scope "${scope.name}" has ${MAX_SCOPE_IMAGES} built images already`

@@ -2,15 +2,13 @@ import assert from "node:assert/strict";
 import { untilAborted } from "../../../runtime/lib/async.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
-import { TAG } from "../../cluster/core/tags.ts";
 import { MAX_BUILT_IMAGES, MAX_LOADED_IMAGES, type NamedImage } from "./image_records.ts";
 import { MAX_SCOPE_IMAGES, ScopedImages, type ScopedImagesOptions } from "./scoped_images.ts";
 
 /** Returns a function that loads an image as the scope "shop", on a node with these images and a disk of 100 bytes and inodes. */
 function loader(
-  { names = [] as string[], free = { bytes: 50, inodes: 50 }, work = Promise.resolve(), level = "2" },
+  { names = [] as string[], free = { bytes: 50, inodes: 50 }, work = Promise.resolve() },
 ): (name: string) => Promise<string> {
-  const header = { tags: { [TAG.featureLevel]: level } };
   const images = new ScopedImages(fake<ScopedImagesOptions>({
     reclaim: () => Promise.resolve(),
     shared: {
@@ -18,7 +16,6 @@ function loader(
         untilAborted(work, signal).then(() => [{ name }]),
     },
     images: {},
-    core: { nodes: () => [{ id: "2", name: "n2", isSelf: false, kind: "hypercore", life: "live", header }] },
     imageRecords: { list: () => names.map((name) => fake<NamedImage>({ name })) },
     engine: { diskLevels: () => Promise.resolve({ data: { free, total: { bytes: 100, inodes: 100 } } }) },
     diskReserve: 0.05,
@@ -67,16 +64,12 @@ Deno.test("the built images of a scope are limited, and evict no others", async 
   }
 });
 
-Deno.test("a hundred full scopes leave room for another, once all members are upgraded", async () => {
+Deno.test("a hundred full scopes leave room for another", async () => {
   const name = "hypercore.internal/shop/web";
   await loader({ names: Array.from({ length: 100 }, (_, at) => built(`t${at}`, MAX_SCOPE_IMAGES)).flat() })(
     name,
   );
-  await loader({ names: built("blog", MAX_LOADED_IMAGES - 1), level: "1" })(name);
-  await assert.rejects(loader({ names: built("blog", MAX_LOADED_IMAGES), level: "1" })(name), {
-    code: "precondition",
-    message: /first upgrade n2$/,
-  });
+  await loader({ names: built("blog", MAX_LOADED_IMAGES) })(name);
 });
 
 Deno.test("a load with a scope ends when the disk is down to its reserve", async () => {

@@ -1,7 +1,6 @@
 import type { Condition } from "../../cluster/core/liveness/conditions.ts";
 import { Rendezvous } from "../../cluster/core/rendezvous.ts";
 import { TAG } from "../../cluster/core/tags.ts";
-import { featureLevelOf, SPARE_IMAGES_LEVEL } from "../../cluster/core/upgrades.ts";
 
 /** Number of nodes that try in turn to keep the one spare of an image. */
 export const SPARE_CANDIDATES = 3;
@@ -16,8 +15,7 @@ export interface CandidateNode {
 
 /** Returns whether a node can take the spare of an image now. */
 function takesSpares({ life, tags, conditions = [] }: CandidateNode): boolean {
-  return life === "live" && conditions.length === 0 && tags[TAG.removing] === undefined &&
-    featureLevelOf(tags) >= SPARE_IMAGES_LEVEL;
+  return life === "live" && conditions.length === 0 && tags[TAG.removing] === undefined;
 }
 
 /**

@@ -8,7 +8,7 @@ import type { EnsureOptions } from "../../../runtime/image/mod.ts";
 import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
-import { FEATURE_LEVEL, TAG } from "../../cluster/core/tags.ts";
+import { TAG } from "../../cluster/core/tags.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { ImageRecords } from "./image_records.ts";
 import {
@@ -36,7 +36,7 @@ async function scene(size: number, workloads: Workload[], schedules: Request[] =
     kind: "hypercore" as const,
     life: "live" as "live" | "failed",
     member: { tags: { [TAG.arch]: "amd64" } as Record<string, string> },
-    header: { tags: { [TAG.featureLevel]: `${FEATURE_LEVEL}` } as Record<string, string> },
+    header: { tags: {} as Record<string, string> },
   }));
   const state = { nowMs: 0, names: [] as string[], errors: new Map<string, Error>() };
   const stored = new Set<string>();
@@ -142,11 +142,11 @@ Deno.test("a pulled image gets a spare if it can fail over and only one node has
   for (const other of others) assert.equal(await count([other]), 0, JSON.stringify(other));
 });
 
-Deno.test("a spare goes to no node that is faulty, being removed or on an older release", async () => {
+Deno.test("a spare goes to no node that is faulty, being removed or down", async () => {
   const { nodes, after } = await scene(5, [PULLED]);
   nodes[1].header.tags[TAG.conditions] = "disk";
   nodes[2].header.tags[TAG.removing] = "1";
-  nodes[3].header.tags[TAG.featureLevel] = "1";
+  nodes[3].life = "failed";
   assert.deepEqual(await after(0), ["n4 pulled"]);
   nodes[4].life = "failed";
   assert.deepEqual(await after(SPARE_AGAIN_MS), []);

@@ -8,7 +8,6 @@ import { MIRROR_FLOOR, MIRROR_LIMIT, type Peer } from "../../../runtime/mirror/c
 import { decodeStamp } from "../../../runtime/mirror/stamp.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { Rendezvous } from "../../cluster/core/rendezvous.ts";
-import { featureLevelOf, SPARE_LEVEL } from "../../cluster/core/upgrades.ts";
 import { BRIEF_PROBES, measureLoss, type ProbeSeries } from "../../cluster/state/machine_probe.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
@@ -120,11 +119,6 @@ export class CopyNodes {
   awayCount(): number {
     return this.#members().filter((node) => node?.life !== "live" && node?.header?.tags.copies !== "no")
       .length;
-  }
-
-  /** Returns whether all members know about spares. A member that is away counts with its last known release. */
-  areUpgraded(): boolean {
-    return this.#members().every((node) => featureLevelOf(node?.header?.tags ?? {}) >= SPARE_LEVEL);
   }
 
   client(nodeId: string): Client<typeof CopyService> {

@@ -7,7 +7,6 @@
  */
 import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { isUnimplemented } from "../../rpc/errors.ts";
 import { MAX_HEARTBEAT_GAP_MS } from "../../../runtime/mirror/contract.ts";
 import { copiesOf, hasImage } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
@@ -60,14 +59,10 @@ async function isNeededBy(
     if (nodes.isLive(primary)) {
       return (await nodes.client(primary).depart({}, { signal, timeoutMs: ASK_MS })).isNeeded;
     }
-  } catch (error) {
-    // An agent of version 0.5.0 drops a mirror only after its export has closed.
-    if (isUnimplemented(error)) {
-      return false;
-    }
+  } catch {
+    // The primary's agent may only be restarting.
   }
-  // The primary's agent does not respond, but may only be restarting. The heartbeats of its volumes need no
-  // agent, and show whether they are still mounted.
+  // The heartbeats of the primary's volumes need no agent, and show whether the volumes are still mounted.
   const own = dependentVolumes(context).filter(({ holder }) => holder === primary).flatMap(copiesOf)
     .filter((copy) => copy.nodeId === nodeId);
   return (await idleTimes(context, own.map(({ id }) => id))).some((ms) => ms <= MAX_HEARTBEAT_GAP_MS);

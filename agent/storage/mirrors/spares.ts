@@ -146,10 +146,7 @@ export class Spares {
   #stepFor(value: Register): SpareStep | undefined {
     const { nodes } = this.#options;
     if (!hasDefaultMinimum(value.mirroring)) return undefined;
-    return nextSpareStep(value, {
-      isUsable: (id) => nodes.canStore(id) && !nodes.isLeaving(id),
-      isUpgraded: () => nodes.areUpgraded(),
-    });
+    return nextSpareStep(value, (id) => nodes.canStore(id) && !nodes.isLeaving(id));
   }
 
   /** Returns whether a volume outside the group of `name` is still being copied to its new spare. */

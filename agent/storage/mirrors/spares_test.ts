@@ -47,7 +47,6 @@ function scene(
       canStore: (id: string) => live.includes(id),
       isRevoked: (id: string) => !live.includes(id),
       isLeaving: () => false,
-      areUpgraded: () => true,
       awayCount: () => awayCount,
       room: ({ nodeId }: { nodeId: string }) => Promise.resolve(free[nodeId]),
       fit({ nodeId }: { nodeId: string }, { neededBytes }: { neededBytes: number }) {
@@ -93,10 +92,10 @@ Deno.test("full disks alone never lower the minimum", async () => {
 
 Deno.test("a spare is added only with headroom, and withdrawn if it never fits", async () => {
   const wantedAfter = async (wanted: number, n3: number) => {
-    const { spares, state } = scene({ wanted, defaultsFor: 2 }, {
-      inSync: ["n1", "n2"],
-      free: { n2: 0, n3 },
-    });
+    const { spares, state } = scene(
+      { wanted, defaultsFor: 2 },
+      { inSync: ["n1", "n2"], free: { n2: 0, n3 } },
+    );
     await spares.review(state.value);
     return state.value.mirroring!.wanted;
   };

@@ -1,6 +1,5 @@
 import { NodeProofService, ProofService } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
 import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
-import { isUnimplemented } from "../../rpc/errors.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
@@ -124,8 +123,7 @@ export class ProofCollector {
     const answered = new Set<string>();
     let bytes = 0;
     const ask = async (node: KnownNode) => {
-      const listed = await this.#list(node, { wanted, signal });
-      for (const workloadId of listed ?? wanted.workloadIds) {
+      for (const workloadId of await this.#list(node, { wanted, signal })) {
         if (bytes > MAX_COLLECTED_BYTES) return;
         const instance = instances.find((each) => each.workload.id === workloadId && each.nodeId === node.id);
         const announced = node.isSelf ? own.newest(workloadId) : announcedProof(instance?.workload.proof);
@@ -139,7 +137,7 @@ export class ProofCollector {
         bytes += file.length;
         logs.push({ workloadId, nodeId: node.id, isOwn: node.isSelf, file, lines, announced });
       }
-      if (listed !== undefined || wanted.name === "") answered.add(node.id);
+      answered.add(node.id);
     };
     await askNodes(core, { ask, signal });
     if (bytes <= MAX_COLLECTED_BYTES) return { logs, answered };
@@ -147,18 +145,13 @@ export class ProofCollector {
     throw cannot(`collect the proofs of "${wanted.name}"`, "exhausted", reason);
   }
 
-  /** Returns the ids of the wanted logs that a node has; undefined if its release can find logs only by id. */
+  /** Returns the ids of the wanted logs that a node has. */
   async #list(node: KnownNode, { wanted, signal }: { wanted: Wanted; signal: AbortSignal }) {
     const { network, own } = this.#options;
     if (wanted.name === "") return wanted.workloadIds;
     if (node.isSelf) return await listOwnLogs(wanted, own);
-    try {
-      const client = network.client(NodeProofService, node.id);
-      return (await client.list(wanted, { signal, timeoutMs: EXPORT_MS })).workloadIds;
-    } catch (error) {
-      if (isUnimplemented(error)) return;
-      throw error;
-    }
+    const client = network.client(NodeProofService, node.id);
+    return (await client.list(wanted, { signal, timeoutMs: EXPORT_MS })).workloadIds;
   }
 
   /** Returns a node's log of a workload; undefined if the node has none. */

@@ -65,12 +65,9 @@ export class ProofLogs {
     });
   }
 
-  /**
-   * Returns the complete lines of a workload's proof log; empty if there is none. Does not repair the file. With
-   * `isPlain`, the checkpoint lacks `runs`.
-   */
-  async lines(id: string, { isPlain = false } = {}): Promise<string[]> {
-    return await (isPlain ? readLines : readWithRuns)(this.path(id));
+  /** Returns the complete lines of a workload's proof log; empty if there is none. Does not repair the file. */
+  async lines(id: string): Promise<string[]> {
+    return await readWithRuns(this.path(id));
   }
 
   /** Returns the ids of all workloads that have a proof log. */
@@ -130,9 +127,8 @@ export class ProofLogs {
       for await (const { name, isFile } of Deno.readDir(this.dir)) {
         // Also list a proof log's temporary file, which a crash during a compaction can leave behind, its
         // file of runs, and logs that were marked as damaged.
-        const base = [DRAFT_SUFFIX, RUNS_SUFFIX, DAMAGED_SUFFIX].find((end) =>
-          name.endsWith(`${SUFFIX}${end}`)
-        ) ?? "";
+        const base =
+          [DRAFT_SUFFIX, RUNS_SUFFIX, DAMAGED_SUFFIX].find((end) => name.endsWith(`${SUFFIX}${end}`)) ?? "";
         const id = name.slice(0, name.length - base.length - SUFFIX.length);
         if (!isFile || name !== `${id}${SUFFIX}${base}` || !isId(id)) continue;
         found.push({ id, path: `${this.dir}/${name}` });

@@ -160,7 +160,6 @@ Deno.test("the totals survive compactions and a crash within one, and the log it
       await log.append(JSON.parse(line), options);
       const text = await Deno.readTextFile(log.path);
       assert(!text.includes('"runs"'));
-      assert.deepEqual(await logs.lines("a", { isPlain: true }), text.split("\n").slice(0, -1));
       if (!text.startsWith(before)) {
         await Deno.writeTextFile(log.path, before);
         await assertTotal(7 * i);

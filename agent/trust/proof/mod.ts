@@ -4,7 +4,6 @@
  * Recording starts before the node joins the cluster, and the services open afterwards.
  */
 
-import type { HandlerContext } from "@connectrpc/connect";
 import type { Registry } from "prom-client";
 import { systemRandom } from "../../../gossip/random.ts";
 import {
@@ -24,8 +23,6 @@ import { verifiedClaim } from "../beacon/mod.ts";
 import type { BeaconSources, NodeBeacon } from "../beacon/node_beacon.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
-import { CHECKPOINT_RUNS_LEVEL, featureLevelOf } from "../../cluster/core/upgrades.ts";
-import { callerOf } from "../../cluster/peer/caller.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { verifyExport } from "./export.ts";
@@ -118,18 +115,7 @@ export function openProofs(
       const claimOf = (nodeId: string) => verifiedClaim(core, nodeId);
       isInCluster = (id) => core.find(id).kind === "found";
       const random = systemRandom();
-      const needsPlainLog = (context: HandlerContext) => {
-        const caller = core.nodes().find(({ id }) => id === callerOf(context).nodeId);
-        return featureLevelOf(caller?.header?.tags ?? {}) < CHECKPOINT_RUNS_LEVEL;
-      };
-      const ownLogs = {
-        recorder,
-        identity,
-        nodeName,
-        get: (id: string) => manager.get(id),
-        observe,
-        needsPlainLog,
-      };
+      const ownLogs = { recorder, identity, nodeName, get: (id: string) => manager.get(id), observe };
       const own: CollectorOptions["own"] = {
         origins: () => logs.origins(),
         export: (id) => exportOwnLog(id, ownLogs),

@@ -2,8 +2,6 @@ import assert from "node:assert/strict";
 import { create, type DescService } from "@bufbuild/protobuf";
 import {
   type Client,
-  Code,
-  ConnectError,
   createClient,
   createContextValues,
   createRouterTransport,
@@ -14,7 +12,6 @@ import {
   ProofService,
   ShowProofRequestSchema,
 } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import type { ListedInstance, NodeSummary } from "../../cluster/core/reads.ts";
 import { type ApiClient, CLIENT, type Role } from "../../rpc/principal.ts";
@@ -35,10 +32,11 @@ const hashes = lines.map((line) => peekLine(line)!.hash);
 
 /**
  * Creates a node that requests proofs from the node of the replica shop/web.1. That node may return false proofs,
- * and like release 0.5.0 it cannot list its logs.
+ * and lists only that replica.
  */
 function asker(
   options: {
+    cannotList?: boolean;
     claim?: IdentityClaim;
     lines?: string[];
     file?: string;
@@ -74,8 +72,8 @@ function asker(
     life: "live",
     kind: "hypercore",
   } as NodeSummary;
-  const cause = new ConnectError("", Code.Unimplemented);
-  const unlisted = { list: () => Promise.reject(new RuntimeError("precondition", "", { cause })) };
+  const list = () =>
+    options.cannotList ? Promise.reject(new Error("no")) : Promise.resolve({ workloadIds: [workload] });
   const collector = new ProofCollector(fake<CollectorOptions>({
     core: {
       nodes: () => [node],
@@ -86,7 +84,7 @@ function asker(
     enrolled: { everyone: [], isDenied: () => false },
     network: {
       client: <S extends DescService>(service: S) =>
-        (service.name === ProofService.name ? createClient(service, remote) : unlisted) as Client<S>,
+        (service.name === ProofService.name ? createClient(service, remote) : { list }) as Client<S>,
     },
   }));
   const methods = clusterProofs({
@@ -109,9 +107,10 @@ Deno.test("proofs are fetched from the workload's node", async () => {
   assert(new TextDecoder().decode(file).endsWith(`${lines.join("\n")}\n`));
 });
 
-Deno.test("a service is incomplete while a node cannot list its removed replicas", async () => {
-  const { result, reason, summary } = await asker().client.verify({ id: "shop/web" });
-  assert.deepEqual([result, reason, summary?.count], ["INCOMPLETE", 'node "n2" did not send its proofs', 4n]);
+Deno.test("a service is not valid while a node cannot list its logs", async () => {
+  const { result, reason } = await asker({ cannotList: true }).client.verify({ id: "shop/web" });
+  assert.deepEqual([result, reason], ["UNKNOWN", 'there are no proofs; node "n2" did not send its proofs']);
+  assert.equal((await asker().client.verify({ id: "shop/web" })).summary?.count, 4n);
 });
 
 Deno.test("the size of the collected logs is limited", async () => {

@@ -1,5 +1,5 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
-import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
+import type { ServiceImpl } from "@connectrpc/connect";
 import type {
   ProofService,
   ProofSummarySchema,
@@ -30,8 +30,6 @@ export interface ProofServiceOptions {
   /** Finds a workload by id or name. Throws if the workload does not run on this node. */
   get(idOrName: string): Workload;
   observe: (observation: ProofObservation) => void;
-  /** Reports whether the calling node's release would reject a checkpoint that has `runs`. */
-  needsPlainLog(context: HandlerContext): boolean;
 }
 
 /** Returns the proof service for other nodes, which knows only this node's logs. */
@@ -54,7 +52,7 @@ export function proofService(options: ProofServiceOptions): ServiceImpl<typeof P
     },
     async export(request, context) {
       using _slot = slots.take(slotHolder(context));
-      return await exportOwnLog(request.id, { ...options, isPlain: options.needsPlainLog(context) });
+      return await exportOwnLog(request.id, options);
     },
   };
 }
@@ -62,10 +60,10 @@ export function proofService(options: ProofServiceOptions): ServiceImpl<typeof P
 /** Returns this node's proof log of a workload, with the node's identity. Throws `not-found`. */
 export async function exportOwnLog(
   idOrName: string,
-  options: ProofServiceOptions & { isPlain?: boolean },
+  options: ProofServiceOptions,
 ): Promise<{ workloadId: string; file: Uint8Array<ArrayBuffer> }> {
   const workloadId = await find(options, idOrName);
-  const lines = await options.recorder.lines(workloadId, { isPlain: options.isPlain });
+  const lines = await options.recorder.lines(workloadId);
   const text = exportText({ claim: options.identity, workload: workloadId, lines });
   return { workloadId, file: new TextEncoder().encode(text) };
 }

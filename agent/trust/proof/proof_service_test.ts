@@ -15,10 +15,10 @@ import { verifyLines } from "./verifier.ts";
 const identity = memoryIdentity();
 const stopped = "00000000000a";
 
-function serve(lines: string[], hold: () => Promise<void> = () => Promise.resolve(), isOldCaller = false) {
+function serve(lines: string[], hold: () => Promise<void> = () => Promise.resolve()) {
   const recorder = fake<ProofRecorder>({
     has: (id: string) => Promise.resolve(id === stopped),
-    lines: (_id, options) => hold().then(() => options?.isPlain ? ["plain"] : lines),
+    lines: () => hold().then(() => lines),
     verify: (workload: string, options: { wantedHash?: string }) =>
       Promise.resolve(verifyLines(lines, { claim: identity, workload, ...options })),
   });
@@ -32,7 +32,6 @@ function serve(lines: string[], hold: () => Promise<void> = () => Promise.resolv
     nodeName: "n1",
     get,
     observe() {},
-    needsPlainLog: () => isOldCaller,
   });
   return createClient(
     ProofService,
@@ -52,11 +51,6 @@ Deno.test("proofs are found by name while running and by id after a stop", async
   }
   await assert.rejects(client.show({ id: "00000000000b" }), /Cannot find proofs of workload "00000000000b"/);
   await assert.rejects(client.export({ id: "../../etc/shadow" }), /id "..\/..\/etc\/shadow"/);
-});
-
-Deno.test("a node of an earlier release gets the plain log", async () => {
-  const { file } = await serve(testLog(identity, 1), undefined, true).export({ id: stopped });
-  assert.match(new TextDecoder().decode(file), /\nplain\n$/);
 });
 
 Deno.test("proofs per response and concurrent calls are bounded", async () => {

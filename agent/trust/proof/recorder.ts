@@ -157,8 +157,8 @@ export class ProofRecorder implements AsyncDisposable {
   }
 
   /** Waits for all queued operations on a workload's proof log, then returns the log's lines. */
-  lines(id: string, options?: { isPlain?: boolean }): Promise<string[]> {
-    return this.#queue.run(id, () => this.#options.logs.lines(id, options));
+  lines(id: string): Promise<string[]> {
+    return this.#queue.run(id, () => this.#options.logs.lines(id));
   }
 
   /**

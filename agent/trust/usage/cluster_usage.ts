@@ -9,7 +9,6 @@ import type {
 import { nextTurn } from "../../../runtime/lib/async.ts";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { askNodes, type KnownNode } from "../../rpc/ask_nodes.ts";
-import { isUnimplemented } from "../../rpc/errors.ts";
 import type { Scope } from "../../rpc/scope.ts";
 import { isNewer } from "./copies.ts";
 import { gapsOf, type ReportedNode } from "./gaps.ts";
@@ -66,10 +65,10 @@ export class ClusterUsage {
   ): Promise<Period & { usage: Usage[]; gaps: UsageGap[] }> {
     const period = periodOf(query, this.#options.nowMs());
     const totals = new UsageTotals(period);
-    const { gaps } = await this.#read({ name: query.name, period }, {
-      ...reader,
-      onRecords: ({ records }) => records.forEach(({ body }) => totals.add(body)),
-    });
+    const { gaps } = await this.#read(
+      { name: query.name, period },
+      { ...reader, onRecords: ({ records }) => records.forEach(({ body }) => totals.add(body)) },
+    );
     return { ...period, usage: totals.list(), gaps };
   }
 
@@ -126,12 +125,7 @@ export class ClusterUsage {
       signal,
       async ask(holder) {
         const { days, problem } = await client(holder.id).listDays({ refresh: true }, { signal })
-          .catch((error) => ({
-            days: [],
-            problem: isUnimplemented(error)
-              ? "its release does not count usage; upgrade it"
-              : reasonOf(error),
-          }));
+          .catch((error) => ({ days: [], problem: reasonOf(error) }));
         problems.set(holder.id, problem);
         for (const day of days) {
           const known = sources.get(dayKey(day));

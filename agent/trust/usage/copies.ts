@@ -5,7 +5,6 @@ import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { Rendezvous } from "../../cluster/core/rendezvous.ts";
 import type { KnownNode } from "../../rpc/ask_nodes.ts";
-import { isUnimplemented } from "../../rpc/errors.ts";
 import { scopeCovers } from "../../spec/scope_names.ts";
 import { isSameBytes, verifyClaim } from "../beacon/identity.ts";
 import { parseIdentity } from "../proof/export.ts";
@@ -60,8 +59,8 @@ export interface SendOptions {
 
 /**
  * Sends this node's sums to one other node. Does the same with its copies of the sums of each node that is not
- * live, so that these also stay on two nodes. Returns false if no live node's release can store sums. Throws if
- * all attempts have failed otherwise.
+ * live, so that these also stay on two nodes. Returns false if no other node is live. Throws if all
+ * attempts have failed.
  */
 export async function sendCopies(options: SendOptions): Promise<boolean> {
   const { nodeId, store, nodes } = options;
@@ -95,7 +94,7 @@ async function sendToFirst(
       return true;
     } catch (error) {
       signal.throwIfAborted();
-      if (!isUnimplemented(error)) failure ??= error;
+      failure ??= error;
     }
   }
   if (failure !== undefined) throw failure;

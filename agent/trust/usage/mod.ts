@@ -126,7 +126,7 @@ export class NodeUsage implements Feature {
 
   /**
    * Sends this node's last sums, and its copies, to the nodes that remain after its removal. Returns false if
-   * their releases cannot store usage.
+   * no other node is live.
    */
   async handOver(signal: AbortSignal): Promise<boolean> {
     await this.#options.recorder.settled();

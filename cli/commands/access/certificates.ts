@@ -1,6 +1,6 @@
 import { CertificateService } from "../../../proto/gen/hypercore/v1/certificate_pb.ts";
 import { connectApi } from "../../client/mod.ts";
-import { fetchPreview, printPreview } from "../../client/previews.ts";
+import { printPreview } from "../../client/previews.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printDone } from "../../output/done.ts";
@@ -38,8 +38,7 @@ export async function certificatesRenew(domain: string, options: ClientOptions, 
   const api = connectApi(options, io);
   const client = api.client(CertificateService);
   const action = `Cannot renew the certificate of "${domain}"`;
-  const preview = await fetchPreview(() => client.previewRenewal({ name: domain }), { api, action });
-  if (preview !== undefined) await printPreview(preview, io);
+  await printPreview(await client.previewRenewal({ name: domain }).catch(api.failure(action)), io);
   await client.renew({ name: domain }).catch(api.failure(action));
   await io.out(`${domain}\n`);
   await printDone(`Ordered a new certificate for ${domain}. "hypercore certificates" shows its status.`, io);

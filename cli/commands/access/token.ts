@@ -1,9 +1,8 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import { type ApiToken, type TokenLimits, TokenService } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { countOf } from "../../../runtime/lib/wording/amounts.ts";
 import { formatBytes } from "../../../runtime/lib/wording/progress_text.ts";
 import { connectApi } from "../../client/mod.ts";
-import { CommandError, UsageError } from "../../exit.ts";
+import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printDone } from "../../output/done.ts";
@@ -66,16 +65,6 @@ export async function tokenCreate(
     allowsOverlap: options.allowOverlap,
     ttlMs: BigInt(ttl ?? 0),
   };
-  if (options.cpus || options.memory || options.replicas || options.data) {
-    // An agent that lacks `Show` would ignore these options, and create a token without limits.
-    await api.client(TokenService).show({}).catch((error) => {
-      const action = `Cannot create token "${name}"`;
-      if (ConnectError.from(error).code !== Code.Unimplemented) return api.failure(action)(error);
-      throw new CommandError(
-        `${action}: the agent's release has neither limits nor --data; first upgrade all nodes`,
-      );
-    });
-  }
   const { token, unconfirmedNodes } = await api.client(TokenService).create(request)
     .catch(api.failure(`Cannot create token "${name}"`));
   if (scope && role === "operate" && images === undefined) {

@@ -107,10 +107,9 @@ function volumeLines(applications: readonly AppState[]): string[] {
   const services = applications.flatMap(({ services }) => services);
   const copies = new Map(services.flatMap(({ copies }) => Object.entries(copies)));
   const states = services.flatMap(({ copyStates }) => copyStates);
-  // An agent of 0.5.0 sends only the text.
-  const sorted = ([volume, text]: [string, string]) =>
+  const sorted = ([volume]: [string, string]) =>
     [...new Set(states.filter((each) => each.volume === volume).map(({ node, state }) => `${node} ${state}`))]
-      .sort().join(", ") || text;
+      .sort().join(", ");
   return restores.concat(
     groupSimilar([...copies], sorted).map((same) => {
       if (same.length === 1) return `copies of volume ${same[0][0]}: ${same[0][1]}`;

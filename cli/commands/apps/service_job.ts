@@ -27,8 +27,7 @@ import { confirmUnmountedDisks, recordDisks } from "./mounts/replaced.ts";
 import { mountExternalShares } from "./project/external_shares.ts";
 import { hostMountsOf, planHome, recordWritablePaths } from "./mounts/home.ts";
 import { confirmOlderJob } from "./mounts/home_questions.ts";
-import { dropUnsupportedFields, knownDirectories } from "./mounts/known_directories.ts";
-import { keepLabelsPrivate } from "./plan/private_labels.ts";
+import { knownDirectories } from "./mounts/known_directories.ts";
 import { bindsOf } from "./mounts/binds.ts";
 import { chooseKind } from "./mounts/choice.ts";
 import type { PathRow } from "./mounts/decide.ts";
@@ -76,8 +75,6 @@ export async function startServiceJob(
   listed.isDisabled = true;
   listed.dependsOn = listed.dependsOn.map((each) => ({ ...each, optional: true }));
   const known = await knownDirectories(read, { api, action });
-  await keepLabelsPrivate(read, { known, api, action });
-  dropUnsupportedFields(read, known);
   const command = { project: read, known, services: [name], options, action, api, io };
   await mountExternalShares({
     ...command,

@@ -21,9 +21,7 @@ Deno.test("deploy seeds volumes from directories, and then rolls the application
   let volumes = [{ name: "shop_uploads", node: "n2", createdAtMs: 1n }];
   await using api = await serveFakeApi({
     apps: {
-      async *deploy({ application, dryRun }, { requestHeader }) {
-        // An agent of 0.5.0 hides the services from Docker's socket without this header.
-        assert.equal(requestHeader.get("hypercore-all-labels"), "1");
+      async *deploy({ application, dryRun }) {
         const [web] = application!.services;
         calls.push(`${dryRun ? "check" : "deploy"} ${application!.name} ${web.template.imageRef}`);
         const changes = [{ service: "web", action: "create" }];

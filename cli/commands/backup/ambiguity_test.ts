@@ -12,6 +12,7 @@ const moment = { atMs: 1n, volumes: ["data"], nodes: ["n2"], hasImages: true };
 async function run(line: string, { other = "", code = Code.NotFound } = {}) {
   const calls: string[] = [];
   await using api = await serveFakeApi({
+    previews: { restore: () => ({}) },
     apps: {
       listBackups({ application }) {
         if (!["shop", other].includes(application)) throw new ConnectError("no answer", code);

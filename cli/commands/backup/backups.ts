@@ -1,5 +1,4 @@
 import type { CallOptions, Client } from "@connectrpc/connect";
-import { restorePreview } from "../../../agent/apps/backups/restore_preview.ts";
 import { howToSave } from "../../../agent/spec/directories.ts";
 import { indexAsOf } from "../../../agent/storage/backups/catalog.ts";
 import { tagOf } from "../../../runtime/lib/error_tags.ts";
@@ -8,7 +7,7 @@ import { someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { type AppMoment, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { PreviewService } from "../../../proto/gen/hypercore/v1/preview_pb.ts";
 import { connectApi } from "../../client/mod.ts";
-import { fetchPreview, printPreview } from "../../client/previews.ts";
+import { printPreview } from "../../client/previews.ts";
 import { BACKING_UP, RESTORING, showProgress } from "../../client/operations.ts";
 import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
@@ -184,11 +183,9 @@ async function confirmRestore(application: string, options: Options & { yes?: tr
   const request = { application, atMs: BigInt(options.at ?? 0), offsite, acceptsUnknownImages: options.yes };
   if (restorePoint === undefined) return { ...request, folders };
   const api = connectApi(options, io);
-  const preview = await fetchPreview(() => api.client(PreviewService).restore(request, { timeoutMs: 0 }), {
-    api,
-    action,
-  }) ??
-    restorePreview({ ...restorePoint, application, atMs: Number(restorePoint.atMs), folders });
+  const preview = await api.client(PreviewService).restore(request, { timeoutMs: 0 }).catch(
+    api.failure(action),
+  );
   await printPreview(preview, io);
   if (preview.questions.length === 0) return { ...request, folders };
   for (const { text } of options.yes ? [] : preview.questions) {

@@ -2,10 +2,16 @@ import assert from "node:assert/strict";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { loweringRefusal } from "../../../agent/storage/volumes/core/mirroring.ts";
 import { errorHeaders } from "../../../runtime/lib/error_tags.ts";
+import { restorePreview } from "../../../agent/apps/backups/restore_preview.ts";
 import { against } from "../../testing/against.ts";
 
 const AT = "2026-01-31T12:00:00.000Z", atMs = BigInt(Date.parse(AT));
 const moment = { atMs, volumes: ["shop_db", "shop_files"], nodes: ["n2"], hasImages: true };
+
+/** Returns the previews of an agent that has this restore point. */
+function previewsOf(point: typeof moment, folders: string[] = []) {
+  return { restore: () => restorePreview({ ...point, application: "shop", atMs: Number(atMs), folders }) };
+}
 
 Deno.test("backup prints the time and the directories that it lacks, and backups lists it", async () => {
   const apps = {
@@ -47,7 +53,8 @@ Deno.test("restore says where the replaced data is, and fails if a service does 
       request: { atMs: bigint },
     ) => (asked.push(request.atMs), { atMs, volumes, unchanged: ["shop_new"], problems }),
   };
-  const restored = await against({ apps }, ["backup", "restore", "shop", "--at", AT]);
+  const previews = previewsOf(moment);
+  const restored = await against({ apps, previews }, ["backup", "restore", "shop", "--at", AT]);
   assert.equal(restored.code, 0);
   assert.deepEqual(restored.out.trimEnd().split("\n"), [
     "shop_db on n1 is restored; the replaced data is kept as shop_db-20260201-080000",
@@ -55,7 +62,7 @@ Deno.test("restore says where the replaced data is, and fails if a service does 
     `shop is restored as of ${AT}; acknowledge with: hypercore backup acknowledge shop`,
   ]);
   problems.push("shop/db.1 is unhealthy");
-  const failed = await against({ apps }, ["backup", "restore", "shop"]);
+  const failed = await against({ apps, previews }, ["backup", "restore", "shop"]);
   assert.equal(failed.code, 1);
   assert.match(failed.err, new RegExp(`^warning: everything written since ${AT} will be gone`, "m"));
   assert.match(failed.err, /\nThe volumes are restored, but shop\/db.1 is unhealthy\n$/);
@@ -105,9 +112,10 @@ Deno.test("apps and the commands for backups show a managed directory by its pat
       "apps",
     ]
   ) {
-    const { out } = await against({ apps }, line.split(" "));
+    const agent = { apps, previews: previewsOf(managed, [path]) };
+    const { out } = await against(agent, line.split(" "));
     assert(out.includes(path) && !out.includes(volume), out);
-    assert((await against({ apps }, [...line.split(" "), "--json"])).out.includes(volume));
+    assert((await against(agent, [...line.split(" "), "--json"])).out.includes(volume));
   }
 });
 
@@ -120,10 +128,11 @@ Deno.test("restore asks if a restore point records no images, and --yes answers"
       return { atMs };
     },
   };
-  const asked = await against({ apps }, ["backup", "restore", "shop"]);
+  const previews = previewsOf({ ...moment, hasImages: false });
+  const asked = await against({ apps, previews }, ["backup", "restore", "shop"]);
   assert.match(asked.err, /does not record which images[^]*no terminal to ask; --yes confirms it/);
   assert.deepEqual([asked.code, accepted], [2, []]);
-  const confirmed = await against({ apps }, ["backup", "restore", "shop", "--yes"]);
+  const confirmed = await against({ apps, previews }, ["backup", "restore", "shop", "--yes"]);
   assert.match(confirmed.err, /does not record which images/);
   assert.deepEqual([confirmed.code, accepted], [0, [true]]);
 });
@@ -140,7 +149,10 @@ Deno.test("restore asks before it lowers the minimum of copies", async () => {
     },
   };
   const answer = (text: string) =>
-    against({ apps }, ["backup", "restore", "shop"], { terminal: true, stdin: new Blob([text]).stream() });
+    against({ apps, previews: previewsOf(moment) }, ["backup", "restore", "shop"], {
+      terminal: true,
+      stdin: new Blob([text]).stream(),
+    });
   const declined = await answer("n\n");
   assert.match(declined.err, /no other node has room[^]*Restore with one copy\?/);
   assert.deepEqual([declined.code, accepted.splice(0)], [1, [false]]);
@@ -152,7 +164,8 @@ Deno.test("restore advises up if a service fails on a restored managed directory
     listBackups: () => ({ moments: [moment], coveredFolders: { shop_files: "/srv/shop" } }),
     restore: () => ({ atMs, problems: ["shop/web.1 is backing-off"] }),
   };
-  const { code, err } = await against({ apps }, ["backup", "restore", "shop", "--yes"]);
+  const previews = previewsOf(moment, ["/srv/shop"]);
+  const { code, err } = await against({ apps, previews }, ["backup", "restore", "shop", "--yes"]);
   assert.match(err, /backing-off\n.*do not create it\. Run "hypercore up"/);
   assert.equal(code, 1);
 });

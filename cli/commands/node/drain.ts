@@ -11,7 +11,7 @@ import { MOVING, showProgress } from "../../client/operations.ts";
 import { WorkloadNames } from "../../client/names.ts";
 import { resolveName } from "../../current_project/mod.ts";
 import { printDone } from "../../output/done.ts";
-import { fetchPreview, printPreview } from "../../client/previews.ts";
+import { printPreview } from "../../client/previews.ts";
 
 type Options = ClientOptions & { json?: true };
 /** Options of `node drain` and `move`. `minUptime` is in milliseconds. */
@@ -48,7 +48,7 @@ export async function drain(node: string, options: MoveOptions, io: Io): Promise
   const api = connectApi(options, io);
   const action = `Cannot drain "${node}"`;
   const uncordon = commandLine`hypercore node uncordon ${node}`;
-  const preview = await fetchPreview(() => api.client(PreviewService).drain({ node }), { api, action });
+  const preview = await api.client(PreviewService).drain({ node }).catch(api.failure(action));
   using interrupt = untilInterrupted(io);
   let isDraining = false;
   async function* steps() {
@@ -56,7 +56,7 @@ export async function drain(node: string, options: MoveOptions, io: Io): Promise
     try {
       for await (const step of api.client(ClusterAdminService).drain(request, interrupt.callOptions)) {
         // Wait for the first step, so that a rejected drain prints only its error.
-        if (!isDraining && preview !== undefined) await printPreview(preview, io);
+        if (!isDraining) await printPreview(preview, io);
         isDraining = true;
         yield step;
       }

@@ -2,7 +2,7 @@ import { copiesFor, DEFAULT_MIN_COPIES, hasSpare } from "../../../agent/storage/
 import { MirrorService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { showProgress } from "../../client/operations.ts";
-import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -71,11 +71,6 @@ export async function volumeDefault(options: Options, io: Io): Promise<void> {
     : await client.setDefault({ copies: options.copies, minCopies: options.minCopies }).catch(
       api.failure("Cannot set the default number of copies"),
     );
-  if (copies > 1 && options.minCopies !== undefined && minCopies === 0) {
-    throw new CommandError(
-      `New volumes get ${copies} copies, but this node's release cannot store --min-copies; upgrade it`,
-    );
-  }
   const spare = hasSpare(copiesFor({ copies, minCopies })) ? " and a spare" : "";
   const minimum = copies > 1 ? `, writes need ${minCopies || DEFAULT_MIN_COPIES}` : "";
   const json = JSON.stringify({ copies, minCopies: minCopies || undefined });

@@ -1,7 +1,7 @@
 /** The nft rules that keep clients with a public address from host ports (docs/explanations/network.md). */
 
 import { isIPv6 } from "node:net";
-import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "../interface_names.ts";
+import { INTERFACE_PREFIX } from "../interface_names.ts";
 import { PRIVATE_IPV4_NETWORKS, PRIVATE_IPV6_NETWORKS } from "../../access/private_address.ts";
 import { type Chain, range, setOf } from "../tables.ts";
 
@@ -17,49 +17,27 @@ export interface ClosedPort {
   isIpv6Only: boolean;
 }
 
-/** A range of a local container's ports that other nodes must not forward public clients to. */
-export interface GuardedPort {
-  protocol: "tcp" | "udp";
-  address: string;
-  containerPort: number;
-  count: number;
-  /** The source addresses under which those nodes forward public clients. Never empty. */
-  sources: readonly string[];
-}
-
 const FAMILIES = [
   { ip: "ip", isIpv6: false, networks: PRIVATE_IPV4_NETWORKS },
   { ip: "ip6", isIpv6: true, networks: PRIVATE_IPV6_NETWORKS },
 ] as const;
-const KEEP_OPEN_CONNECTIONS = "ct state established,related return";
 
 /**
  * Returns chains for a table of the family `inet`. The hook `input` covers all ways to a port: the kernel
  * forwards a connection only after its first packet has passed that hook, and the proxy's sockets lie behind it.
  */
-export function closingChains(closed: readonly ClosedPort[], guarded: readonly GuardedPort[]): Chain[] {
+export function closingChains(closed: readonly ClosedPort[]): Chain[] {
   const visitors = {
     name: "visitors",
     hook: "type filter hook input priority filter + 10",
     rules: [
-      KEEP_OPEN_CONNECTIONS,
+      "ct state established,related return",
       `iifname "lo" return`,
       `iifname "${INTERFACE_PREFIX}*" return`,
       ...closed.flatMap(dropRules),
     ],
   };
-  const fromNodes = {
-    name: "from_nodes",
-    hook: "type filter hook forward priority filter + 10",
-    rules: [
-      KEEP_OPEN_CONNECTIONS,
-      `iifname != "${TUNNEL_INTERFACE}" return`,
-      ...guarded.map(({ sources, address, protocol, containerPort, count }) =>
-        `ip saddr ${setOf(sources)} ip daddr ${address} ${protocol} dport ${range(containerPort, count)} drop`
-      ),
-    ],
-  };
-  return [...closed.length > 0 ? [visitors] : [], ...guarded.length > 0 ? [fromNodes] : []];
+  return closed.length > 0 ? [visitors] : [];
 }
 
 function dropRules({ protocol, hostPort, count, hosts, except, isIpv6Only }: ClosedPort): string[] {

@@ -9,7 +9,7 @@ import { INTERFACE_PREFIX, portLoopNames, TUNNEL_INTERFACE } from "../interface_
 import { ipv6Of } from "../ipv6/addresses.ts";
 import { type FindListeners, Ipv6Listeners } from "../ipv6/listeners.ts";
 import { MAX_LISTING_BYTES } from "../nft.ts";
-import { type ClosedPort, closingChains, type GuardedPort } from "./closed_ports.ts";
+import { type ClosedPort, closingChains } from "./closed_ports.ts";
 import { LOOP_MARK, LOOP_TABLE } from "../policy/rules.ts";
 import { PRIVATE_IPV4_NETWORKS, SNAT_ADDRESS } from "../../access/private_address.ts";
 import { vethSettings, type WriteSysctl } from "../routing.ts";
@@ -112,7 +112,6 @@ export interface PortRules {
   nodeSubnets?: readonly string[];
   waits?: readonly Wait[];
   closed?: readonly ClosedPort[];
-  guarded?: readonly GuardedPort[];
 }
 
 interface PortForwardingOptions {
@@ -251,13 +250,10 @@ export class PortForwarding {
     return (await list("-Hlntue")).length === 0 ? [] : await list("-Hlntuep");
   }
 
-  #close(all: readonly Pick<PortRules, "closed" | "guarded">[]): Promise<void> {
-    const distinct = <T>(
-      items: T[],
-    ) => [...new Map(items.map((each) => [JSON.stringify(each), each])).values()];
-    const closed = distinct(all.flatMap(({ closed = [] }) => closed));
-    const guarded = distinct(all.flatMap(({ guarded = [] }) => guarded));
-    return this.options.closing.set(closingChains(closed, guarded));
+  #close(all: readonly Pick<PortRules, "closed">[]): Promise<void> {
+    const closed = all.flatMap(({ closed = [] }) => closed);
+    const distinct = new Map(closed.map((each) => [JSON.stringify(each), each]));
+    return this.options.closing.set(closingChains([...distinct.values()]));
   }
 
   async #write(rules: PortRules): Promise<void> {
@@ -465,7 +461,7 @@ function fragmentingChains(
  * back to that node and belongs to no container. For clients with a private address, the node uses the next
  * address, which is the gateway's.
  */
-export function transitAddress(cidr: string): string {
+function transitAddress(cidr: string): string {
   return cidr.split("/")[0];
 }
 
@@ -481,14 +477,17 @@ function exposingChains({ exposed, nodeSubnets = [] }: PortRules): Chain[] {
   return [{
     name: "from_nodes",
     hook: "type nat hook prerouting priority dstnat - 2",
-    sets: [{
-      name: "exposed",
-      type: `ip daddr . ${TO_PORT}`,
-      elements: exposed.filter(({ count }) => count === 1)
-        .map(({ address, protocol, containerPort }) =>
-          `${address} . ${PROTOCOLS[protocol]} . ${containerPort}`
-        ),
-    }, { name: "transit", type: "ip saddr", elements: nodeSubnets.map(transitAddress) }],
+    sets: [
+      {
+        name: "exposed",
+        type: `ip daddr . ${TO_PORT}`,
+        elements: exposed.filter(({ count }) => count === 1)
+          .map(({ address, protocol, containerPort }) =>
+            `${address} . ${PROTOCOLS[protocol]} . ${containerPort}`
+          ),
+      },
+      { name: "transit", type: "ip saddr", elements: nodeSubnets.map(transitAddress) },
+    ],
     rules: [
       `iifname != "${TUNNEL_INTERFACE}" return`,
       "ip saddr & 255.255.255.254 != @transit return",

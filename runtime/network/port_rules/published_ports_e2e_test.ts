@@ -2,7 +2,6 @@ import assert from "node:assert/strict";
 import { TestHost } from "../../../tests/support/host.ts";
 import { until } from "../../../tests/support/until.ts";
 import { portLoopNames, TUNNEL_INTERFACE } from "../interface_names.ts";
-import type { GuardedPort } from "./closed_ports.ts";
 import { LOOP_TABLE } from "../policy/rules.ts";
 import { SNAT_ADDRESS } from "../../access/private_address.ts";
 import type { ForwardedPort, Ipv6Port } from "./published_ports.ts";
@@ -100,11 +99,10 @@ Deno.test("the kernel forwards published ports", async (t) => {
     `ip link add ${TUNNEL_INTERFACE} type veth peer name ${TUNNEL_INTERFACE} netns ${far.host.name}`,
   );
   for (
-    const [each, own, other] of [[host, "192.168.127", "10.48.1"], [
-      far.host,
-      "10.48.1",
-      "192.168.127",
-    ]] as const
+    const [each, own, other] of [
+      [host, "192.168.127", "10.48.1"],
+      [far.host, "10.48.1", "192.168.127"],
+    ] as const
   ) {
     await sh(
       each,
@@ -126,12 +124,11 @@ Deno.test("the kernel forwards published ports", async (t) => {
   const usual = { hostPort: 8080, containerPort: 80, count: 1, except: [], targets: [a.address] };
   const publish = (fields: Partial<ForwardedPort> = {}, { ports } = networks.host) =>
     ports.set({ forwarded: protocols.map((protocol) => ({ ...usual, protocol, ...fields })), exposed: [] });
-  const exposeTo = (nodeSubnets: string[], guarded: GuardedPort[] = []) =>
+  const exposeTo = (nodeSubnets: string[]) =>
     farNetworks.host.ports.set({
       forwarded: [],
       exposed: protocols.map((protocol) => ({ ...usual, protocol, address: c.address })),
       nodeSubnets,
-      guarded,
     });
 
   await t.step("TCP and UDP share a number, and keep the client's address", async () => {
@@ -198,10 +195,10 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
   await t.step("a port on one address is closed on the others", async () => {
     await sh(host, "ip address add 10.91.0.3/32 dev lo");
     await publish({ hosts: ["10.91.0.3"] });
-    assert.deepEqual([await outside(8080), await outside(8080, { host: "10.91.0.3" })], [
-      "",
-      `a:80 ${OUTSIDE}`,
-    ]);
+    assert.deepEqual(
+      [await outside(8080), await outside(8080, { host: "10.91.0.3" })],
+      ["", `a:80 ${OUTSIDE}`],
+    );
   });
 
   await t.step("port 53 leaves the name servers of containers and of the host alone", async () => {
@@ -277,13 +274,6 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
     }
     assert.equal(await networks.host.ensureHost(), false);
     await networks.host.ports.set({ forwarded, exposed: [] });
-    await exposeTo(["192.168.127.0/24"], [{
-      ...usual,
-      protocol,
-      address: c.address,
-      sources: ["192.168.127.0"],
-    }]);
-    assert.equal(await visitor(8080, { host: node, protocol, seconds }), "", "through an outdated node");
     assert.equal(await outside(8080, { protocol }), `c:80 ${GATEWAY}`);
     assert.equal(await visitor(8080, { host: node }), hidden);
 
@@ -541,10 +531,10 @@ Deno.test("the kernel forwards IPv6 clients to the servers that listen on IPv6",
     ]);
     await sh(host, `ip address add 2001:db8:91::3/64 dev ${site.uplink.interface} nodad preferred_lft 0`);
     await publish({ hostPort: 8080, count: 2, hosts: ["2001:db8:91::3"] });
-    assert.deepEqual([await outside({}, 8081), await outside({ host: "2001:db8:91::3" }, 8081)], [
-      "",
-      `a:81 ${OUTSIDE_IPV6}`,
-    ]);
+    assert.deepEqual(
+      [await outside({}, 8081), await outside({ host: "2001:db8:91::3" }, 8081)],
+      ["", `a:81 ${OUTSIDE_IPV6}`],
+    );
     await networks.host.ports.set({ forwarded: [], exposed: [] });
     assert.doesNotMatch((await sh(host, "ip link; nft list tables")).stdout, /hc-p|_ports/);
   });

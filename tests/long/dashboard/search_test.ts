@@ -4,9 +4,7 @@ import { createConnectTransport } from "@connectrpc/connect-node";
 import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { DashboardService } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
-import { NodeLogService } from "../../../proto/gen/hypercore/v1/log_pb.ts";
 import { TokenService } from "../../../proto/gen/hypercore/v1/token_pb.ts";
-import { PeerNetwork } from "../../../agent/cluster/peer/mod.ts";
 import { startNodes, type TestNode } from "../../cluster/nodes.ts";
 import { Browser, type Page } from "../../support/browser.ts";
 import { until } from "../../support/until.ts";
@@ -37,19 +35,6 @@ async function linesOf(page: Page): Promise<string[]> {
   return await page.run(
     "[...document.querySelectorAll('.lines code')].map((each) => each.textContent)",
   ) as string[];
-}
-
-/** Makes the other nodes respond to the scan of a log as those of 0.5.0 do, which have no such method. */
-function withoutScans(): Disposable {
-  const { client } = PeerNetwork.prototype;
-  const methods = NodeLogService.methods.map((each) =>
-    each.name === "Scan" ? { ...each, name: "Absent" } : each
-  );
-  PeerNetwork.prototype.client = function (service, nodeId) {
-    const called = service.typeName === NodeLogService.typeName ? { ...service, methods } : service;
-    return client.call(this, called, nodeId) as never;
-  };
-  return { [Symbol.dispose]: () => void (PeerNetwork.prototype.client = client) };
 }
 
 Deno.test("the dashboard finds what exists, and opens every link", async (t) => {
@@ -152,13 +137,6 @@ Deno.test("the dashboard finds what exists, and opens every link", async (t) => 
     await go("apps/shop");
     await type(page, "Search in the log", "order [");
     await page.sees(/1 line\b[^]*was lost/);
-  });
-
-  await t.step("a node that cannot search is named, and does not count as no match", async () => {
-    using _old = withoutScans();
-    await type(page, "Search in the log", "again");
-    await page.sees(/n3 could not be asked: the node must be upgraded[^]*The search is incomplete/);
-    assert.doesNotMatch(await page.text(), /No stored line/);
   });
 
   await t.step("a node that is down is named, and does not count as no match", async () => {

@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { readDataFormat } from "../../../agent/node/data_format.ts";
 import { removeAll } from "../../../runtime/lib/files.ts";
-import { STARTED_DATA_FORMAT } from "../../../runtime/lib/formats.ts";
+import { FORMATS } from "../../../runtime/lib/formats.ts";
 import { COMPOSE, siteImages } from "../../e2e/site/guestbook.ts";
 import { UPLOADS, WEB_USER } from "../../e2e/site/machines.ts";
 import { Visitor } from "../../e2e/site/visitor.ts";
@@ -24,7 +24,7 @@ import { LIST_FILES, mark, placedOn, project, timeIn, WHILE_STOPPED } from "./sc
 
 const BOX = { image: "test/box:1", init: true, mem_limit: "64m" };
 const SITE_VOLUMES = ["site_pg", "site.srv.site--node"];
-const REMEDY = "upgrade all nodes to 0.5.0 first, or stop all agents and upgrade them at once";
+const REMEDY = "upgrade all nodes to 0.6.0 first, or stop all agents and upgrade them at once";
 
 /** What the steps share. */
 interface Story {
@@ -171,7 +171,7 @@ async function upgradeAtOnce(story: Story): Promise<void> {
     await onEachNode("systemctl restart hypercore");
   });
   await old.assertBuilds("new", "new", "new");
-  for (const { dataDir } of agents) assert.equal(await readDataFormat(dataDir), `${STARTED_DATA_FORMAT}`);
+  for (const { dataDir } of agents) assert.equal(await readDataFormat(dataDir), `${FORMATS.data}`);
   await old.attempt("hypercore volume list; hypercore check", root);
 }
 

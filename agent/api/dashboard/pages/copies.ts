@@ -36,14 +36,11 @@ export interface CopyFacts {
 export function dataOf({ services }: AppState, facts: CopyFacts): AppData[] {
   const uses = services.flatMap((service) => Object.keys(service.volumes).map((key) => ({ key, service })));
   const data = Array.from(Map.groupBy(uses, ({ key }) => key), ([key, users]): AppData => {
-    const [{ service: { volumes, copies, copyStates, restoredAtMs } }] = users;
+    const [{ service: { volumes, copyStates, restoredAtMs } }] = users;
     const volume = facts.volumes.find(({ name, node }) => name === key && node !== "");
     const states = copyStates.filter((each) => each.volume === key);
     const safety: Safety = states.length > 0
       ? mirrored(states, { ...facts, volume })
-      // An agent of 0.5.0 sends only a text.
-      : key in copies
-      ? { tone: "warn", verdict: copies[key], places: [], notes: [] }
       : single(volumes[key], { ...facts, volume, isFolder: key.startsWith("/") });
     const restored = key in restoredAtMs
       ? [`It was restored from the backup of ${formatTime(Number(restoredAtMs[key]), facts.nowMs)}.`]

@@ -1,7 +1,6 @@
 /** Decides from the firewalls of a service's nodes whether its ports are closed on all nodes. Does no I/O. */
 
 import { Closure, type PortAccess } from "../../../../proto/gen/hypercore/v1/port_access_pb.ts";
-import { CLOSED_PORTS_LEVEL, featureLevelOf } from "../../../cluster/core/upgrades.ts";
 
 /**
  * Key in `PortAccess.closed_by` for the rules that closed a port under Docker. Those rules vanish with Docker,
@@ -10,11 +9,6 @@ import { CLOSED_PORTS_LEVEL, featureLevelOf } from "../../../cluster/core/upgrad
 export const DOCKER = "docker";
 
 type ClosedBy = PortAccess["closedBy"];
-
-/** Reports whether the node with these tags keeps closed ports closed. */
-export function knowsClosedPorts(tags: Readonly<Record<string, string>>): boolean {
-  return featureLevelOf(tags) >= CLOSED_PORTS_LEVEL;
-}
 
 /** Returns the widest closure that any node has recorded. */
 export function closureOf({ closedBy }: Pick<PortAccess, "closedBy">): Closure {

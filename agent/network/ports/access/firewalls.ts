@@ -50,7 +50,7 @@ export class Firewalls {
     });
   }
 
-  /** Evaluates a node's firewall. Returns undefined if that fails, as it does for a node with release 0.5.0. */
+  /** Evaluates a node's firewall. Returns undefined if that fails. */
   async of(
     nodeId: string,
     { ports, signal }: { ports: readonly PublishedMapping[]; signal?: AbortSignal },

@@ -9,12 +9,11 @@ import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { SharedRuns } from "../../../../runtime/lib/shared_runs.ts";
 import type { Records } from "../../../cluster/records/records.ts";
 import type { ClusterCore } from "../../../cluster/core/cluster_core.ts";
-import type { Subnets } from "../../../cluster/subnets/mod.ts";
 import { peerApi } from "../../../rpc/access.ts";
 import type { Feature } from "../../../rpc/mod.ts";
 import { parseHostPorts } from "../../../spec/ports.ts";
-import type { Closures } from "../closures.ts";
-import { closureOf, knowsClosedPorts, mustClose } from "./decision.ts";
+import type { ClosedHostPorts } from "../closures.ts";
+import { closureOf, mustClose } from "./decision.ts";
 import { Firewalls, type FirewallsOptions } from "./firewalls.ts";
 import { PortAccessRecorder } from "./recorder.ts";
 import { PORT_ACCESS_PREFIX, PortAccessRecords } from "./records.ts";
@@ -22,7 +21,6 @@ import { PORT_ACCESS_PREFIX, PortAccessRecords } from "./records.ts";
 export interface PortAccessOptions extends FirewallsOptions {
   records: Records;
   core: ClusterCore;
-  subnets: Pick<Subnets, "allOf">;
   /** Applies the node's routes and published ports again. */
   syncRoutes: () => Promise<unknown>;
 }
@@ -30,11 +28,11 @@ export interface PortAccessOptions extends FirewallsOptions {
 export interface PortAccessFeature extends Feature {
   recorder: PortAccessRecorder;
   /** Returns what this node must close at present. */
-  closures(): Closures;
+  closures(): ClosedHostPorts[];
 }
 
 export function openPortAccess(options: PortAccessOptions): PortAccessFeature {
-  const { nodeId, core, subnets, log } = options;
+  const { nodeId, core, log } = options;
   const records = new PortAccessRecords(options.records);
   const firewalls = new Firewalls(options);
   const recorder = new PortAccessRecorder({ nodeId, records, firewalls, core, nowMs: Date.now });
@@ -54,25 +52,17 @@ export function openPortAccess(options: PortAccessOptions): PortAccessFeature {
   }));
   return {
     recorder,
-    closures() {
-      if (closed.length === 0) return { ports: [], outdatedSubnets: [] };
-      const outdated = core.nodes().filter(({ isSelf, header }) =>
-        !isSelf && !knowsClosedPorts(header?.tags ?? {})
-      );
-      return {
-        ports: closed.map((access) => {
-          const ports = parseHostPorts(access.hostPorts);
-          const group = core.routePlan.group(access.workloadId || `${access.owner}/`);
-          const isOwnHttp = ports.protocol === "tcp" && ports.count === 1 &&
-            ports.hostAddress === undefined &&
-            [...group.services, ...group.routes, ...group.outages]
-              .some(({ hostPort, ownsPort }) => ownsPort && hostPort === ports.hostPort);
-          const isIpv6Only = closureOf(access) === Closure.IPV6;
-          return { ...ports, isOwnHttp, isIpv6Only, isLeftToFirewall: !mustClose(access, nodeId) };
-        }),
-        outdatedSubnets: outdated.flatMap(({ id }) => subnets.allOf(id)),
-      };
-    },
+    closures: () =>
+      closed.map((access) => {
+        const ports = parseHostPorts(access.hostPorts);
+        const group = core.routePlan.group(access.workloadId || `${access.owner}/`);
+        const isOwnHttp = ports.protocol === "tcp" && ports.count === 1 &&
+          ports.hostAddress === undefined &&
+          [...group.services, ...group.routes, ...group.outages]
+            .some(({ hostPort, ownsPort }) => ownsPort && hostPort === ports.hostPort);
+        const isIpv6Only = closureOf(access) === Closure.IPV6;
+        return { ...ports, isOwnHttp, isIpv6Only, isLeftToFirewall: !mustClose(access, nodeId) };
+      }),
     async start() {
       await recorder.recordUpgrade().catch(warn);
       isStarted = true;

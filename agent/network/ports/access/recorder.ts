@@ -2,11 +2,8 @@ import { Mutex } from "async-mutex";
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { Closure, type PortAccess } from "../../../../proto/gen/hypercore/v1/port_access_pb.ts";
-import { cannot } from "../../../../runtime/lib/errors.ts";
-import { someOf } from "../../../../runtime/lib/wording/repeats.ts";
 import type { ClusterCore } from "../../../cluster/core/cluster_core.ts";
 import type { ListedInstance } from "../../../cluster/core/reads.ts";
-import { CLOSED_PORTS_LEVEL, membersBelow } from "../../../cluster/core/upgrades.ts";
 import {
   exclusivePorts,
   hostPortsText,
@@ -54,7 +51,6 @@ export class PortAccessRecorder {
    */
   async deploying(application: string, deployed: DeployedPorts): Promise<void> {
     const { core } = this.#options;
-    if (deployed.closedInDocker?.length) this.#requireUpgraded(deployed);
     if (deployed.isDryRun) return;
     await Promise.all(deployed.services.map(({ name, template }) => {
       const replicas = core.replicas(application)
@@ -210,15 +206,6 @@ export class PortAccessRecorder {
   #isMember(id: string): boolean {
     const { nodeId, core } = this.#options;
     return id === nodeId || core.isMember(id) || (core.lifeOf(id) ?? "left") !== "left";
-  }
-
-  /** Throws `precondition` if a member would serve the ports that Docker's rules have closed. */
-  #requireUpgraded({ closedInDocker = [], action }: DeployedPorts): void {
-    const outdated = membersBelow(this.#options.core, CLOSED_PORTS_LEVEL);
-    if (outdated.length === 0) return;
-    const reason = `port ${closedInDocker.join(", ")} must stay closed to public addresses, which needs ` +
-      `a newer release of Hypercore on every node; first upgrade ${someOf(outdated.map(({ name }) => name))}`;
-    throw cannot(action, "precondition", reason);
   }
 }
 

@@ -41,7 +41,6 @@ import {
   type WorkloadInfo,
 } from "./snapshot.ts";
 import { adviseNodeLost } from "../../../spec/advice.ts";
-import { featureLevelOf, SPARE_IMAGES_LEVEL } from "../../../cluster/core/upgrades.ts";
 import { type ImageVersion, mountedImages } from "../../../spec/mounted_images.ts";
 import { HOW_TO_UNTIE, tieText } from "../../../spec/home/home_text.ts";
 
@@ -292,16 +291,10 @@ export class Forecast {
   #lackOfSpareImage(workload: WorkloadInfo): Blocker | undefined {
     const { imageRef, imageDigest } = workload.request;
     if (imageDigest === "" || this.#isImageElsewhere(workload)) return undefined;
-    const others = this.#live.filter(({ id }) => id !== workload.nodeId);
-    const needsUpgrade = !workload.isProtected &&
-      others.every(({ tags }) => featureLevelOf(tags) < SPARE_IMAGES_LEVEL);
     return {
       reason: `no other node has a spare of its image ${imageRef} yet`,
-      remedy: needsUpgrade
-        ? `upgrade ${
-          someOf(others.map(({ name }) => name))
-        }, because older releases keep no spare of the image`
-        : "wait while another node copies the image. If the warning stays, free up disk space on the other nodes, or look for the reason in their logs",
+      remedy:
+        "wait while another node copies the image. If the warning stays, free up disk space on the other nodes, or look for the reason in their logs",
     };
   }
 

@@ -203,8 +203,8 @@ export function clockFindings(live: readonly NodeInfo[]): Finding[] {
 }
 
 export function versionFindings(live: readonly NodeInfo[]): Finding[] {
-  // A node of 0.4.0 that was down during the upgrade of the others. Nothing keeps its agent from joining them.
-  const outdated = live.filter(({ version }) => version.startsWith("0.4."));
+  // A node of 0.4.0 or 0.5.0 that was down during the upgrade of the others. Nothing keeps its agent from joining them.
+  const outdated = live.filter(({ version }) => /^0\.[45]\./.test(version));
   if (outdated.length > 0) return outdated.map(outdatedFinding);
   const byVersion = Map.groupBy(live.filter(({ version }) => version !== ""), ({ version }) => version);
   if (byVersion.size < 2) return [];

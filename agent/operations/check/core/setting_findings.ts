@@ -1,8 +1,6 @@
 import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { TAG } from "../../../cluster/core/tags.ts";
-import { featureLevelOf, PRIVATE_URLS_LEVEL } from "../../../cluster/core/upgrades.ts";
 import type { Finding } from "./finding.ts";
-import { type Snapshot, someOf } from "./snapshot.ts";
+import { someOf } from "./snapshot.ts";
 
 /**
  * Returns one finding for all nodes whose own flags differ from the cluster's settings. `differing` maps each
@@ -24,29 +22,15 @@ export function settingFindings(differing: ReadonlyMap<string, readonly string[]
   }];
 }
 
-/**
- * Returns a note for each application with URLs that are private because the cluster has no base URL. The note
- * names the nodes whose release still serves such URLs to everybody.
- */
-export function privateUrlFindings(
-  applications: readonly AppState[],
-  { nodes }: Pick<Snapshot, "nodes">,
-): Finding[] {
-  const outdated = [...nodes.values()].filter(({ life, isSelf, tags }) =>
-    life === "live" && !isSelf && TAG.protocol in tags && featureLevelOf(tags) < PRIVATE_URLS_LEVEL
-  ).map(({ name }) => name);
-  const exception = outdated.length === 0
-    ? ""
-    : `, except through ${someOf(outdated)} until the upgrade is finished`;
+/** Returns a note for each application with URLs that are private because the cluster has no base URL. */
+export function privateUrlFindings(applications: readonly AppState[]): Finding[] {
   return applications.flatMap(({ name: subject, services }): Finding[] => {
     const names = services.filter(({ hasPrivateUrl, replicas }) => hasPrivateUrl && replicas > 0).map((
       { name },
     ) => name);
     if (names.length === 0) return [];
     const text =
-      `the URL of ${
-        names.join(" and of ")
-      } answers only clients on a node or in a private network${exception}. ` +
+      `the URL of ${names.join(" and of ")} answers only clients on a node or in a private network. ` +
       'To serve the internet, give the service a domain or a host port, or run "hypercore settings set cluster-base-url DOMAIN"';
     return [{ status: "ok", isNote: true, topic: "url", subject, text, remedy: "" }];
   });

@@ -4,31 +4,23 @@
  * @module
  */
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
-import { featureLevelOf, SPARE_LEVEL } from "../../../cluster/core/upgrades.ts";
 import { copiesOf, mirrorProblem } from "../../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
 import { hasSpare, lacksSpare } from "../../../storage/volumes/core/spare.ts";
 import type { Finding } from "./finding.ts";
-import { reachIn, type Snapshot, someOf } from "./snapshot.ts";
+import { reachIn, type Snapshot } from "./snapshot.ts";
 
 /**
  * Returns a warning for each mirrored volume that has no spare, unless its owner has set a minimum. A volume that
  * lacks one of its other copies has a more urgent finding instead.
  */
 export function spareFindings(snapshot: Snapshot): Finding[] {
-  const { volumes, nodes } = snapshot;
   const reach = reachIn(snapshot);
-  const outdated = [...nodes.values()]
-    .filter(({ life, tags }) => life === "live" && featureLevelOf(tags) < SPARE_LEVEL).map(({ name }) =>
-      name
-    );
   const text = "it has no spare copy, so it confirms writes on one node whenever its mirror is away";
-  return volumes.flatMap(({ register, register: { name, mirroring } }): Finding | [] => {
+  return snapshot.volumes.flatMap(({ register, register: { name, mirroring } }): Finding | [] => {
     if (!lacksSpare(mirroring) || mirrorProblem(register, reach) !== undefined) return [];
     const remedyFor = (volume: string) =>
-      outdated.length > 0 && !mirroring!.defaultsFor
-        ? `upgrade ${someOf(outdated)}; the spare is added once all nodes are upgraded`
-        : `the spare is added as soon as a third node has room for it, so ${choices(volume)}`;
+      `the spare is added as soon as a third node has room for it, so ${choices(volume)}`;
     const summary = { text, remedy: remedyFor("VOLUME") };
     return {
       status: "warning",

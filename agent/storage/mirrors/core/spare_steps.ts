@@ -32,21 +32,14 @@ export const SPARE_HEADROOM = 0.25;
  */
 export type SpareStep = "add" | "fill" | "raise" | "keep";
 
-export interface SpareView {
-  /** Returns whether a node is live, can write to its disk, and is not being removed. */
-  isUsable(nodeId: string): boolean;
-  /** Returns whether every member knows about spares. */
-  isUpgraded(): boolean;
-}
-
-/** Returns what the primary should do about a volume's spare and minimum, or undefined if nothing. */
-export function nextSpareStep(value: Register, { isUsable, isUpgraded }: SpareView): SpareStep | undefined {
+/**
+ * Returns what the primary should do about a volume's spare and minimum, or undefined if nothing. `isUsable`
+ * returns whether a node is live, can write to its disk, and is not being removed.
+ */
+export function nextSpareStep(value: Register, isUsable: (nodeId: string) => boolean): SpareStep | undefined {
   const { mirroring } = value;
   if (!hasImage(value) || !hasDefaultMinimum(mirroring) || !isUsable(value.holder)) return undefined;
   if (minCopiesOf(value) > 1) return hasSpare(mirroring) ? "keep" : undefined;
-  // An earlier release has stored this volume. A node that still runs that release would take the spare and the
-  // minimum for the owner's choices.
-  if (!mirroring!.defaultsFor && !isUpgraded()) return undefined;
   const count = copiesOf(value).filter(({ isInSync, nodeId }) => isInSync && isUsable(nodeId)).length;
   if (lacksSpare(mirroring)) return count >= chosenCopiesOf(mirroring) ? "add" : undefined;
   if (count >= COPIES_WITH_SPARE) return "raise";

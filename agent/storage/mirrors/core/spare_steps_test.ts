@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { firstValue } from "../../volumes/core/epochs.ts";
 import { minCopiesOf, PLAIN } from "../../volumes/core/mirroring.ts";
 import type { Mirroring, Register } from "../../volumes/core/register.ts";
-import { limitingSpaces, lowerMinimum, nextSpareStep, type SpareView } from "./spare_steps.ts";
+import { limitingSpaces, lowerMinimum, nextSpareStep } from "./spare_steps.ts";
 
 const DEFAULTS = { wanted: 3, defaultsFor: 2, minCopies: 2 };
 
@@ -14,13 +14,12 @@ function volume(count: number, settings: Partial<Mirroring>): Register {
   return { ...firstValue(own, []), mirroring: { ...PLAIN, ...settings, copies } };
 }
 
-function stepOf(value: Register, view: Partial<SpareView> = {}) {
-  return nextSpareStep(value, { isUsable: () => true, isUpgraded: () => true, ...view });
+function stepOf(value: Register, isUsable = (_nodeId: string) => true) {
+  return nextSpareStep(value, isUsable);
 }
 
-Deno.test("a volume of an earlier release changes only once all nodes are upgraded", () => {
+Deno.test("a volume of an earlier release gets a spare and the default minimum", () => {
   const volumes = [volume(2, { wanted: 2 }), volume(3, { wanted: 3 })];
-  assert.deepEqual(volumes.map((each) => stepOf(each, { isUpgraded: () => false })), [undefined, undefined]);
   assert.deepEqual(volumes.map((each) => stepOf(each)), ["add", "raise"]);
 });
 
@@ -33,7 +32,7 @@ Deno.test("a lowered default rises only with three copies in sync on usable node
   const lowered = lowerMinimum(1)(volume(2, DEFAULTS))!;
   assert.deepEqual([minCopiesOf(lowered), lowered.mirroring!.wanted, stepOf(lowered)], [1, 2, "add"]);
   const complete = volume(3, { ...DEFAULTS, minCopies: 1 });
-  assert.equal(stepOf(complete, { isUsable: (id) => id !== "n3" }), "fill");
+  assert.equal(stepOf(complete, (id) => id !== "n3"), "fill");
   assert.equal(stepOf(complete), "raise");
 });
 

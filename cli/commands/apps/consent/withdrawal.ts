@@ -1,6 +1,5 @@
 /** Withdraws the grants that an application no longer needs, and asks for them again before a rollback. */
 
-import { Code, ConnectError } from "@connectrpc/connect";
 import { GrantService } from "../../../../proto/gen/hypercore/v1/grant_pb.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import type { Api } from "../../../client/mod.ts";
@@ -47,7 +46,6 @@ async function withdraw(
       ...problems.map((problem) => `warning: ${problem}`),
     ]));
   } catch (error) {
-    if (isUnimplemented(error)) return;
     await io.err(formatLines([`warning: "${application}" keeps any unused grants: ${reasonOf(error)}`]));
   }
 }
@@ -63,8 +61,8 @@ export async function withRollbackGrants(
   const { api, action } = command;
   if (!isRootOnNode(command)) return await rollBack(revision);
   const plan = await api.client(GrantService).planRollback({ application, revision })
-    .catch((error) => isUnimplemented(error) ? undefined : api.failure(action)(error));
-  if (plan === undefined || plan.missing.length === 0) return await rollBack(revision);
+    .catch(api.failure(action));
+  if (plan.missing.length === 0) return await rollBack(revision);
   const accesses = accessesText(plan.missing.map((grant) => ({ ...grantAccess(grant), isNew: true })));
   const text = `In revision ${plan.revision}, the application "${application}":\n${accesses}`;
   await grantConsent([], { ...command, paragraphs: [{ text, needsConsent: true }] });
@@ -78,9 +76,4 @@ export async function withRollbackGrants(
   } finally {
     await withdraw({ application, otherServices }, command);
   }
-}
-
-/** Whether the agent has an earlier version, which lacks the call. */
-function isUnimplemented(error: unknown): boolean {
-  return ConnectError.from(error).code === Code.Unimplemented;
 }

@@ -12,7 +12,6 @@ import { BuildInputs, type StagedBuild } from "../consent/build_inputs.ts";
 import type { DeployFields } from "../deployment/deployment.ts";
 import type { NotePrinter } from "../deployment/notes.ts";
 import type { Interrupt } from "../../../interrupt.ts";
-import { ALL_LABELS_HEADER } from "../../../../agent/spec/labels.ts";
 
 /** Parameters for preparing an application's rollout. */
 export interface Preparation extends DeployFields {
@@ -70,7 +69,7 @@ export async function validate(
           allowsSharedWrites: preparation.allowsSharedWrites,
           dryRun: !onlyConverts,
         },
-        { ...call, headers: { [ALL_LABELS_HEADER]: "1" } },
+        call,
       )
     ) {
       if (event.case !== "plan") continue;

@@ -1,4 +1,3 @@
-import { Code, ConnectError } from "@connectrpc/connect";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Api } from "../../../client/mod.ts";
 
@@ -10,9 +9,6 @@ export async function confirmEarlierRemoval(
   request: { application: string; services: string[] },
   api: Api,
 ): Promise<void> {
-  await api.client(AppService).confirmRemoval(request, { timeoutMs: 0 }).catch((error) => {
-    // An agent of 0.5.0 cannot tell.
-    if (ConnectError.from(error).code === Code.Unimplemented) return;
-    api.failure(`Cannot remove "${request.application}"`)(error);
-  });
+  await api.client(AppService).confirmRemoval(request, { timeoutMs: 0 })
+    .catch(api.failure(`Cannot remove "${request.application}"`));
 }

@@ -19,19 +19,6 @@ export function knownDirectories(
 }
 
 /**
- * Removes the fields from a project that an older agent would reject from a scoped token. Release 0.5.0 lacks
- * `startFirst`, which is its default, `discardsOutput` and `isMissingInside`.
- */
-export function dropUnsupportedFields({ application }: ComposeApplication, known: GetFoldersResponse): void {
-  if (known.featureLevel >= 2) return;
-  if (application.project !== undefined) application.project.isMissingInside = {};
-  for (const service of application.services) {
-    service.startFirst = false;
-    service.template.discardsOutput = false;
-  }
-}
-
-/**
  * Reads a project. If an interrupted command left directories half converted to managed directories, lets the
  * agent finish the conversion, and reads the project again.
  */

@@ -10,7 +10,6 @@ import { type Attempt, attemptOf, type Planned } from "../plan/planned.ts";
 import { withChangeConsent } from "../rollout/change_consent.ts";
 import { followRollout, type Rollout } from "../rollout/rollout.ts";
 import { checkAll } from "./prepare.ts";
-import { ALL_LABELS_HEADER } from "../../../../agent/spec/labels.ts";
 
 /**
  * Returns the call of `AppService.Deploy` for a planned deployment. The request is sent when {@linkcode
@@ -21,8 +20,7 @@ export function deploy({ project, request, json, options, isDryRun, action, note
     api,
     application: project.application.name,
     action,
-    call: (callOptions) =>
-      api.client(AppService).deploy(request, { ...callOptions, headers: { [ALL_LABELS_HEADER]: "1" } }),
+    call: (callOptions) => api.client(AppService).deploy(request, callOptions),
     json: options.json,
     notes,
     isDryRun,

@@ -3,7 +3,6 @@
  * application.
  */
 
-import { SPARE_LEVEL } from "../../../../agent/cluster/core/upgrades.ts";
 import { withDependencies } from "../../../../agent/apps/core/releases.ts";
 import { outdatedProblem } from "../../../../agent/apps/origins/mount_rules.ts";
 import { type Api, connectApi } from "../../../client/mod.ts";
@@ -17,9 +16,8 @@ import { chooseKind } from "../mounts/choice.ts";
 import { type DockerShares, mountExternalShares } from "../project/external_shares.ts";
 import { planHome } from "../mounts/home.ts";
 import { checkChoices } from "../mounts/kept.ts";
-import { dropUnsupportedFields, knownDirectories, readSettled } from "../mounts/known_directories.ts";
+import { knownDirectories, readSettled } from "../mounts/known_directories.ts";
 import { offerBackup } from "../plan/backup_offer.ts";
-import { keepLabelsPrivate } from "../plan/private_labels.ts";
 import { checkTranslatedRoutes } from "../plan/translated_routes.ts";
 import { type ReadOptions, readProject, selectServices } from "../project/read_project.ts";
 import { projectForUp } from "../project/up_flags.ts";
@@ -68,17 +66,10 @@ export async function deploymentOf(
   const action = `Cannot deploy "${name}"`;
   if (!isDryRun) await journal.awaitEarlier(name);
   const known = await knownDirectories(project, { api, action });
-  if (options.minCopies !== undefined && known.featureLevel < SPARE_LEVEL) {
-    throw new CommandError(
-      `${action}: the release of node "${known.node}" would ignore --min-copies; upgrade it, or set min_copies in the Compose file`,
-    );
-  }
   await mountExternalShares({ project, known, action, api, io, dockerShares });
   const notes = new NotePrinter({ io, isVerbose: options.verbose, memoryFile, isOnlyNode: known.isOnlyNode });
   const command = { ...loaded, options, known, action, journal, api, io };
   await checkTranslatedRoutes(command);
-  await keepLabelsPrivate(project, command);
-  dropUnsupportedFields(project, known);
   const kind = chooseKind(command);
   project.application.wantsCopies = kind.options.inPlace === false;
   project.application.home = planHome({ ...command, ...kind });

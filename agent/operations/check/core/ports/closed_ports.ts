@@ -2,8 +2,7 @@
 
 import { Closure, type PortAccess } from "../../../../../proto/gen/hypercore/v1/port_access_pb.ts";
 import type { Block } from "../../../../../runtime/network/foreign_firewalls/blocks.ts";
-import { TAG } from "../../../../cluster/core/tags.ts";
-import { closureOf, DOCKER, knowsClosedPorts, mustClose } from "../../../../network/ports/access/decision.ts";
+import { closureOf, DOCKER, mustClose } from "../../../../network/ports/access/decision.ts";
 import { exclusivePorts, type HostPorts, hostPortsText, overlap } from "../../../../spec/ports.ts";
 import type { Finding } from "../finding.ts";
 import { type NodeInfo, type Snapshot, someOf, type WorkloadInfo } from "../snapshot.ts";
@@ -86,18 +85,6 @@ function stateOf(
   const closers = members.filter(({ id }) => !mustClose(access, id));
   const former = DOCKER in access.closedBy ? "the firewall's rules for Docker" : "a former node's firewall";
   const cause = `${closers.length > 0 ? `the firewall of ${namesOf(closers)}` : former} closed it`;
-  const outdated = members.filter(({ tags, isSelf, life }) =>
-    !isSelf && life === "live" && TAG.protocol in tags && !knowsClosedPorts(tags)
-  );
-  if (outdated.length > 0) {
-    return {
-      status: "warning",
-      text: `${port} is closed to ${clients}, because ${cause}, but the earlier release on ${
-        namesOf(outdated)
-      } may still serve it`,
-      remedy: `upgrade ${namesOf(outdated)}; if visitors need the port, ${declare}`,
-    };
-  }
   const text = `${port} is closed to ${clients} on all nodes, because ${cause}`;
   const others = members.filter(({ id }) => mustClose(access, id));
   if (access.upgradedAtMs > 0 && nowMs < access.upgradedAtMs + UPGRADE_WARNING_MS && others.length > 0) {
