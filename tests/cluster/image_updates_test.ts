@@ -23,7 +23,7 @@ Deno.test("a moved tag reaches a service only when it is asked for", async (t) =
   const deploy = ({ env = [] as string[], service = {}, request = {} } = {}) => {
     const template = { imageRef, env, memory: 64, health: { test: ["CMD", "true"] } };
     return apps.deploy({
-      application: { name: application, services: [{ name: "web", template, ...service }] },
+      application: { name: application, services: [{ name: "web", template, startFirst: true, ...service }] },
       ...request,
     });
   };
