@@ -33,8 +33,8 @@ export const MAX_COPY_BYTES = 2 ** 43;
  * mirror that grows quickly fails as if the disk were full. Below `MIRROR_LIMIT`, any mirror that grows fails.
  */
 export const [MIRROR_FLOOR, MIRROR_LIMIT] = [0.5, 0.125];
-/** Period over which the growth of a copy on a nearly full disk is counted, in milliseconds. */
-export const GROWTH_WINDOW_MS = 600_000;
+/** A copy grows quickly if it takes more than this fraction of a disk's reserve within this many milliseconds. */
+export const [GROWTH_SHARE, GROWTH_WINDOW_MS] = [0.15, 600_000];
 /** How long a shutdown of the machine waits for a flush that is still making progress, in milliseconds. */
 export const SHUTDOWN_FLUSH_MS = 600_000;
 /**

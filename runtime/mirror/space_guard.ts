@@ -1,6 +1,6 @@
 import { diskLevelOf } from "../kernel/disk_level.ts";
 import type { CopyContext } from "./context.ts";
-import { GROWTH_WINDOW_MS, MIRROR_FLOOR, MIRROR_LIMIT } from "./contract.ts";
+import { GROWTH_SHARE, GROWTH_WINDOW_MS, MIRROR_FLOOR, MIRROR_LIMIT } from "./contract.ts";
 import { Daemon } from "./daemon.ts";
 import type { Image } from "./image.ts";
 
@@ -10,8 +10,8 @@ import type { Image } from "./image.ts";
  *
  * - The script writes a line to the daemon's pipe `errors`. That stops the daemon, exactly as its own ENOSPC
  *   would.
- * - Below the floor, an image may take half of the remaining space within {@linkcode GROWTH_WINDOW_MS}. So the
- *   image that fills the disk is stopped, and the others continue. An image that does not grow is left alone.
+ * - Below the floor, an image that grows quickly ({@linkcode GROWTH_SHARE}) is stopped. The others continue down to
+ *   {@linkcode MIRROR_LIMIT}. An image that does not grow is left alone.
  * - The polling interval is the time that a writer of 1 GB/s needs to reach the floor, from 0.1 to 5 s.
  *   Below the floor it is 0.2 s.
  * - A measurement starts two processes, so it is made only every 5 s while the daemon writes less than 1 MiB.
@@ -23,9 +23,11 @@ base=$before
 measure() {
   tenths=2 waited=0 measured=$written
   taken=$(stat -c %b -- "$1") && level=$(stat -f -c "free = %a * %S, floor = %b * $3 / 1000000 * %S" -- "$1") || return
-  ((level, room = free - floor, left = free - floor / ${MIRROR_FLOOR / MIRROR_LIMIT}))
+  ((level, room = free - floor, mille = floor / ${1_000 * MIRROR_FLOOR}))
   ((SECONDS < ${GROWTH_WINDOW_MS / 1_000})) || base=$before SECONDS=0
-  if ((room < 0 && taken > before && (taken - base) * 512 > left / 2)); then echo '(ENOSPC)' >&3; exit; fi
+  ((quick = (taken - base) * 512 > ${1_000 * GROWTH_SHARE} * mille))
+  ((last = free < ${1_000 * MIRROR_LIMIT} * mille))
+  if ((room < 0 && taken > before && (quick || last))); then echo '(ENOSPC)' >&3; exit; fi
   ((room < 0 && taken > base)) || base=$taken SECONDS=0
   before=$taken
   ((room < 0 || (tenths = room < 4900000000 ? room / 100000000 + 1 : 50)))
