@@ -268,12 +268,14 @@ function keep(
   const returned = returnedIds(situation);
   for (const replica of desired) {
     const { id } = replica;
+    const wasOnNode = replica.node !== undefined && memory.hasHappened(`seen ${id}`, instances.has(id));
     if (instances.has(id) || hasCompleted(situation, id) || staysDown(situation, id)) continue;
     const isHalted = rollout.halted.some((each) => each.id === id);
-    // If a replica disappears again after its rollback, a rollout whose records have not arrived yet may have
-    // stopped it.
-    if (returned.includes(id) && !memory.hasHeld(`missing ${id}`, ARRIVAL_MS, nowMs)) continue;
-    if (isHalted && mayBeOutdated) continue;
+    // If a global replica disappears, or a replica does so again after its rollback, a rollout whose records
+    // have not arrived yet may have stopped it.
+    const hasVanished = returned.includes(id) || (wasOnNode && !isHalted && !isStopped(id));
+    if (hasVanished && !memory.hasHeld(`missing ${id}`, ARRIVAL_MS, nowMs)) continue;
+    if ((isHalted || wasOnNode) && mayBeOutdated) continue;
     if (replica.node !== undefined && !isDue(situation, replica)) continue;
     const isNew = unstarted.includes(id);
     if (

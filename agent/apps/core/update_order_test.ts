@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import type { LiveNode } from "./global_services.ts";
+import { ARRIVAL_MS } from "./limits.ts";
 import { AppBench, type Services } from "./testing.ts";
 
 const DB = { image: "db:v1", volume: "data" };
@@ -104,4 +106,17 @@ Deno.test("rollouts that replace each other leave no replicas behind", () => {
     deploy(bench, { web: { image: `web:v${version}` }, slow: { image: "slow:large" } }, { ms: 10_000 });
     assert.deepEqual(bench.running, ["web.1 v1", `web.1 v${version}`]);
   }
+});
+
+Deno.test("a global replica that disappears is not started again before a rollout's records could arrive", () => {
+  const bench = new AppBench();
+  const node = { id: "n1", name: "n1", cordoned: false } as LiveNode;
+  bench.liveNodes = () => [node];
+  deploy(bench, { agent: { image: "agent:v1", isGlobal: true } });
+  bench.instances.clear();
+  bench.changed();
+  bench.advance(ARRIVAL_MS - 1_000);
+  assert.deepEqual(bench.running, []);
+  bench.advance(2_000);
+  assert.deepEqual(bench.running, ["agent.1 v1"]);
 });
