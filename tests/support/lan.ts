@@ -77,6 +77,14 @@ export class TestLan implements AsyncDisposable {
     if (value === undefined) throw new Error(`cannot make the cable of host ${i} a slow one`);
   }
 
+  /** Limits the rate at which a host receives, such as `4mbit`, until the result is disposed. */
+  async limitInput(i: number, rate: string): Promise<AsyncDisposable> {
+    const tc = (verb: string, ...args: string[]) =>
+      this.wire.run("tc", "qdisc", verb, "dev", `port${i}`, "root", ...args);
+    await tc("add", "tbf", "rate", rate, "burst", "128k", "latency", "50ms");
+    return { [Symbol.asyncDispose]: async () => void await tc("delete") };
+  }
+
   /** Undoes {@linkcode slow}. */
   async restoreSpeed(i: number): Promise<void> {
     const cable = this.#cables.get(i)!;
