@@ -93,6 +93,11 @@ export const CLAIMS: readonly Claim[] = [
     file: "runtime/mirror/flusher_e2e_test.ts",
   },
   {
+    words: "freezes its services",
+    test: "the watchdog freezes a container while the copies of its volume do not answer",
+    file: "runtime/container/frozen_e2e_test.ts",
+  },
+  {
     words: "Each commit is on two machines",
     test: "copies: 2 alone confirms each write on two nodes, and keeps a spare",
     file: "tests/cluster/spare_test.ts",

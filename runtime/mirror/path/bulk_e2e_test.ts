@@ -80,6 +80,11 @@ for (const path of ["two-trip", "one-trip"] as const) {
           const before = writtenMib();
           return (await stalled()).length === 0 && writtenMib() === before;
         });
+        await until("the mirror is reported as slow", async () => {
+          const state = await primary.check(PROBE_MS);
+          return state.kind === "serving" &&
+            state.lags?.some(({ id, isSaturated }) => id === b.id && isSaturated);
+        });
         await b.kill("export", "SIGSTOP");
         await limit("100mbit");
         await until("the mirror is stalled", async () => (await stalled()).includes(b.id))

@@ -75,7 +75,7 @@ export function volumeFindings(snapshot: Snapshot): Finding[] {
         topic: "copies",
         subject,
         text,
-        remedy: decision ?? spareDecision(snapshot, volume.register) ?? slowRemedy(volume.register) ??
+        remedy: decision ?? slowRemedy(volume.register) ?? spareDecision(snapshot, volume.register) ??
           `wait for the repair. If the warning stays, look for the reason in "hypercore volume list"`,
         blamed,
       });
