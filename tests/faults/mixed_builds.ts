@@ -1,15 +1,16 @@
 import { fileURLToPath } from "node:url";
 import { runCommand } from "../../runtime/lib/command.ts";
-import { removeAll } from "../../runtime/lib/files.ts";
+import { exists, removeAll } from "../../runtime/lib/files.ts";
 
 const ROOT = fileURLToPath(new URL("../../", import.meta.url));
 /** The commit of each earlier release. */
 export const RELEASES = {
   "0.4.0": "c2491d438db6322a201b30a96aac6701e917ab3d",
   "0.5.0": "03efb9ec1214189d8f3fa1a4ae6899e4cb111cff",
+  "0.6.0": "f0399b211624121fd15ecdfb87e325e630187086",
 };
 /** The build from which nodes must be able to upgrade. After each release, name that release. */
-export const EARLIER_BUILD = RELEASES["0.5.0"];
+export const EARLIER_BUILD = RELEASES["0.6.0"];
 const BUILD_TIMEOUT_MS = 15 * 60_000;
 
 /** Bundles of an earlier commit and of the working tree, and which of them each node runs. */
@@ -33,7 +34,11 @@ export class MixedBuilds implements AsyncDisposable {
         });
       });
       await run("tar", "-xf", `${dir}/source.tar`, "-C", `${dir}/source`);
+      // This installs the commit's own Deno, if that is another version than the one on the PATH.
+      await run(`${dir}/source/tools/setup.sh`, "build");
       await run("env", "HYPERCORE_BUILD=bundle", `${dir}/source/tools/build.sh`, `${dir}/earlier`);
+      const deno = `${dir}/source/.tools/bin/deno`;
+      if (await exists(deno)) await Deno.rename(deno, `${dir}/earlier/deno`);
     }
     await run("env", "HYPERCORE_BUILD=bundle", "tools/build.sh", `${dir}/current`);
     for (const node of isEarlier.keys()) {

@@ -34,7 +34,12 @@ export function invocation(
   const executable = Deno.env.get("HYPERCORE_PROGRAM");
   return executable !== undefined && flags.length === 0 && bundle === undefined
     ? [executable, [...args]]
-    : [Deno.execPath(), denoArgs(args, flags, bundle)];
+    : [denoOf(bundle), denoArgs(args, flags, bundle)];
+}
+
+/** Returns the Deno that runs a bundle. The bundle of an earlier build can have its own. */
+function denoOf(bundle: string | undefined): string {
+  return bundle !== undefined && existsSync(`${bundle}/deno`) ? `${bundle}/deno` : Deno.execPath();
 }
 
 /** Names the cache of Deno that a command uses. As in tools/launcher.sh, each program and each set of flags has its own. */

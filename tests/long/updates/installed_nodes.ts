@@ -187,6 +187,7 @@ async function release(dir: string, options: ReleaseOptions): Promise<string> {
     directory = `${dir}/${name}`,
     bundle = `${dir}/${version}`,
     files = `${dir}/package/files`;
+  if (options.bundle !== undefined) await sh(`[ -e ${bundle} ] || cp -rL ${options.bundle} ${bundle}`);
   const words = invocation([], [], bundle).flat().map((word) => `'${word}'`).join(" ");
   const write = (path: string, fault?: Fault) => {
     const line = fault === "broken" ? '[ "$1" != agent ] || exit 1' : `# ${fault ?? "good"}`;
@@ -197,7 +198,6 @@ async function release(dir: string, options: ReleaseOptions): Promise<string> {
   await Deno.mkdir(directory);
   await write(`${directory}/hypercore-linux-${CPU}`, options.executable);
   await write(`${files}/usr/bin/hypercore`, options.package);
-  if (options.bundle !== undefined) await sh(`[ -e ${bundle} ] || cp -rL ${options.bundle} ${bundle}`);
   await sh(`if [ ! -e ${bundle} ]; then
       [ -e ${dir}/bundle ] || HYPERCORE_BUILD=bundle tools/build.sh ${dir}/bundle
       cp -r ${dir}/bundle ${bundle}

@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
 import { dirname } from "node:path";
-import { versionInfo } from "../../../cli/version.ts";
 import { fakeSystemd } from "../../e2e/support/fake_systemd.ts";
 import type { LiveAgent, Outcome } from "../../e2e/support/live_agent.ts";
 import type { LiveCluster } from "../../e2e/support/live_cluster.ts";
@@ -52,8 +51,11 @@ export class OldCluster implements AsyncDisposable {
   static async start(
     { from = "0.4.0", flagsOf: furtherFlagsOf }: OldClusterOptions = {},
   ): Promise<OldCluster> {
-    const versions = { old: from, new: versionInfo().version };
+    // Until its release, the working tree has the version of the previous one.
+    const versions = { old: from, new: "99.0.0" };
     await using builds = await MixedBuilds.create({ from: RELEASES[from], isEarlier: [true, false] });
+    const build = { version: versions.new, commit: "test", build: "bundled" };
+    await Deno.writeTextFile(`${builds.bundleOf(1)}/build.json`, JSON.stringify(build));
     await using owned = new AsyncDisposableStack();
     const systemds = owned.use(new AsyncDisposableStack());
     const first = { version: versions.old, bundle: builds.bundleOf(0) };

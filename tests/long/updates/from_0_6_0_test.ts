@@ -1,6 +1,6 @@
 /**
- * `make test-long NAME=updates/from_0_5_0`: upgrades a cluster of the real release 0.5.0 node by node while a visitor writes, and
- * checks the changelog's upgrade steps and what docs/guides/maintenance.md says about going back. It needs git's history.
+ * `make test-long NAME=updates/from_0_6_0`: upgrades a cluster of the real release 0.6.0 node by node while a visitor writes, and
+ * checks the stored data, and what docs/guides/maintenance.md says about going back. It needs git's history.
  * The test prints what the commands have printed.
  *
  * @module
@@ -14,7 +14,7 @@ import { Visitor } from "../../e2e/site/visitor.ts";
 import { API_PORT, type LiveAgent } from "../../e2e/support/live_agent.ts";
 import { type ListedWorkload, listOn, step } from "../../e2e/support/live_cluster.ts";
 import { Load } from "../../e2e/support/load.ts";
-import { untilInSync, volumesOn } from "../../e2e/support/mirrored_volumes.ts";
+import { untilInSync } from "../../e2e/support/mirrored_volumes.ts";
 import { STATIC_BUSYBOX } from "../../support/busybox.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";
@@ -28,21 +28,20 @@ const SITE_PORT = 8090;
 const SITE_VOLUMES = ["site_pg", "site.srv.site--node"];
 /** A second address of the visitor's host, outside the private networks. */
 const PUBLIC_CLIENT = "198.51.100.7";
-const BOX = { image: "test/box:1", init: true, mem_limit: "64m" };
+const BOX = { image: "test/box:1", init: true, restart: "always", mem_limit: "64m" };
 const PAGES = { services: { web: { ...BOX, ports: ["8080:8080"], deploy: { replicas: 2 } } } };
-/** No service has `restart`. Only n2 gets a workload with labels, which converts a node's data. */
+const TWO_COPIES = { "x-hypercore": { copies: 2, min_copies: 1 } };
 const NOTES = {
   services: {
     box: {
       ...BOX,
-      command: ["sh", "-c", "until rm /tmp/crash 2>/dev/null; do sleep 0.2; done; exit 1"],
       volumes: ["data:/data"],
       secrets: ["notes_key"],
     },
     pair: { ...BOX, volumes: ["pair:/data"] },
     web: { ...BOX, ports: ["8080"], labels: { team: "blue" }, deploy: placedOn("n2") },
   },
-  volumes: { data: { "x-hypercore": { copies: 2 } }, pair: { "x-hypercore": { copies: 2 } } },
+  volumes: { data: TWO_COPIES, pair: TWO_COPIES },
   secrets: { notes_key: { external: true } },
 };
 const BACKUP_KINDS = ["local", "offsite"] as const;
@@ -53,48 +52,43 @@ interface Story {
   n1: LiveAgent;
   n2: LiveAgent;
   n3: LiveAgent;
-  /** Root on n1, with the client of 0.5.0 and with the new one. */
+  /** Root on n1, with the client of 0.6.0 and with the new one. */
   oldRoot: Shell;
   root: Shell;
   visitor: Visitor;
   offsiteTarget: string;
-  /** A token of 0.5.0 with the scope "pages". */
+  /** A token of 0.6.0 with the scope "pages". */
   token: string;
-  /** The site's restore points that 0.5.0 has made, each with the posts that were confirmed before it. */
+  /** The site's restore points that 0.6.0 has made, each with the posts that were confirmed before it. */
   backups: Map<typeof BACKUP_KINDS[number], { time: string; posts: string[] }>;
-  /** The database's id, and the hash of a proof that 0.5.0 has signed for it. */
+  /** The database's id, and the hash of a proof that 0.6.0 has signed for it. */
   proof?: { id: string; hash: string };
 }
 
 const STEPS: Record<string, (story: Story) => Promise<void>> = {
-  "0.5.0 deploys with a scoped token, and stores a schedule": addPages,
-  "0.5.0 makes a local and an offsite backup, and exports proofs": backUp,
-  "0.5.0 serves the URL of a bare port to everybody": (story) => assertBarePort(story, { toPublic: 200 }),
-  "a node goes back to 0.5.0 if its new agent does not start": failToStart,
-  "a node goes back to 0.5.0 if its new agent has run, but takes no workloads": failAfterStart,
+  "0.6.0 deploys with a scoped token, and stores a schedule": addPages,
+  "0.6.0 makes a local and an offsite backup, and exports proofs": backUp,
+  "a node goes back to 0.6.0 if its new agent does not start": failToStart,
+  "a node goes back to 0.6.0 if its new agent has run, but takes no workloads": failAfterStart,
   "no request fails while the site's node is upgraded": (story) => upgrade(story, story.n1),
   "the site fails over from a new node to an old one": (story) => failOver(story, story.n1, story.n2),
   "the site fails over from an old node to a new one": (story) => failOver(story, story.n2, story.n1),
   "no request fails while a second node is upgraded": (story) => upgrade(story, story.n3),
-  "no volume gets a spare, and no data is converted, while a node has 0.5.0": assertUnconverted,
-  "the last node does not go back once its new agent has converted the data": failAfterConversion,
-  "upgrade --all continues after that failure": finishUpgrade,
-  "volumes get a spare and the minimum 2, unless they have a minimum": gainSpares,
-  "the URL of a bare port is private": makeUrlPrivate,
-  "a service without restart is restarted only until its next up": stopRestarting,
-  "the token, secrets, labels and schedule of 0.5.0 still work": useOldRecords,
-  "the proofs of 0.5.0 verify, also with the runs since the failovers": verifyProofs,
-  "local and offsite restore points of 0.5.0 are restored": restoreOldBackups,
+  "upgrade --all finishes the upgrade": finishUpgrade,
+  "the URL of a bare port stays private": assertUrlIsPrivate,
+  "the token, secrets, labels and schedule of 0.6.0 still work": useOldRecords,
+  "the proofs of 0.6.0 verify, also with the runs since the failovers": verifyProofs,
+  "local and offsite restore points of 0.6.0 are restored": restoreOldBackups,
 };
 
-Deno.test("a cluster of release 0.5.0 is upgraded node by node, and loses no write", async (t) => {
+Deno.test("a cluster of release 0.6.0 is upgraded node by node, and loses no write", async (t) => {
   await using stack = new AsyncDisposableStack();
   const offsiteTarget = stack.adopt(await Deno.makeTempDir(), removeAll);
   const old = stack.use(
-    await OldCluster.start({ from: "0.5.0", flagsOf: () => ["--proof-interval", "10s"] }),
+    await OldCluster.start({ from: "0.6.0", flagsOf: () => ["--proof-interval", "10s"] }),
   );
   let story: Story;
-  await step(t, "0.5.0 migrates a site from Docker, and deploys a second application", async () => {
+  await step(t, "0.6.0 migrates a site from Docker, and deploys a second application", async () => {
     story = await deployMirrored(old, offsiteTarget);
   });
   // A failed step does not end the test, so that one long run shows several faults.
@@ -107,7 +101,7 @@ Deno.test("a cluster of release 0.5.0 is upgraded node by node, and loses no wri
   }
 });
 
-/** n3 is cordoned meanwhile, so n1 and n2 have all copies, and n3 has room for the spares. */
+/** n3 is cordoned meanwhile, and no volume has a spare, so the site fails over between n1 and n2. */
 async function deployMirrored(old: OldCluster, offsiteTarget: string): Promise<Story> {
   const { agents: [n1, n2, n3], lan } = old.cluster;
   const oldRoot: Shell = { on: n1, client: "old" }, root: Shell = { on: n1, client: "new" };
@@ -118,14 +112,13 @@ async function deployMirrored(old: OldCluster, offsiteTarget: string): Promise<S
     ${project("site", COMPOSE.replace('"80:', `"${SITE_PORT}:`))}
     install --directory --owner=${WEB_USER} --mode=700 ${UPLOADS}
     docker compose up --detach 2>/dev/null
-    hypercore up --from-docker --copies 2 --backup every=24h --yes`,
+    hypercore up --from-docker --copies 2 --min-copies 1 --backup every=24h --yes`,
     oldRoot,
   );
   await old.run(
     `echo n0tes | hypercore secret set notes_key
     ${project("notes", NOTES)}
-    hypercore up --yes; hypercore exec box sh -c 'seq 100000 >/data/text; sync'
-    hypercore volume set notes_pair --min-copies 1`,
+    hypercore up --yes; hypercore exec box sh -c 'seq 100000 >/data/text; sync'`,
     oldRoot,
   );
   await untilSiteRunsOn(old, n1);
@@ -193,8 +186,8 @@ async function failToStart(story: Story): Promise<void> {
 
 async function failAfterStart(story: Story): Promise<void> {
   const output = await upgradeAll(story, { name: "useless", executable: "useless" });
-  assert.match(output, /Cannot upgrade "n1": .*cannot run workloads.*it was rolled back to 0\.5\.0/);
-  assert.equal(await readDataFormat(story.n1.dataDir), "4");
+  assert.match(output, /Cannot upgrade "n1": .*cannot run workloads.*it was rolled back to 0\.6\.0/);
+  assert.equal(await readDataFormat(story.n1.dataDir), "5");
   await story.old.assertBuilds("old", "old", "old");
 }
 
@@ -216,76 +209,16 @@ async function failOver({ old, visitor }: Story, from: LiveAgent, to: LiveAgent)
   await untilSiteRunsOn(old, to);
 }
 
-async function assertUnconverted({ old, n1, root }: Story): Promise<void> {
-  await old.assertBuilds("new", "old", "new");
-  await old.run("hypercore volume list; hypercore check || :", root);
-  for (const { name, copies } of await volumesOn(n1)) assert.equal(copies?.length, 2, name);
-  for (const { dataDir } of old.cluster.agents) assert.ok(Number(await readDataFormat(dataDir)) <= 4);
-}
-
-/** Only n2 has the package, so the other nodes keep their executables. */
-async function failAfterConversion(story: Story): Promise<void> {
-  const { old, n2 } = story;
-  old.nodes.afterRestart = async () => {
-    old.nodes.afterRestart = undefined;
-    await old.cluster.until(
-      "n2 has converted its data",
-      async () => await readDataFormat(n2.dataDir) === "5",
-    );
-  };
-  const output = await upgradeAll(story, { name: "useless-package", package: "useless" });
-  assert.match(output, /Cannot upgrade "n2": .*the rollback to 0\.5\.0.* has failed: .*it has format 5/);
-  await old.assertBuilds("new", "new", "new");
-}
-
 async function finishUpgrade(story: Story): Promise<void> {
-  const { old, n2 } = story;
+  const { old } = story;
   assert.match(await upgradeAll(story, { name: "good" }), /^all nodes have hypercore /m);
-  const { code, err } = await old.install(n2, "old");
-  assert.match(err, /Cannot install .*it has format 5, and .* reads only up to 4/);
-  assert.equal(code, 1);
   await old.assertBuilds("new", "new", "new");
 }
 
-async function gainSpares(story: Story): Promise<void> {
-  const { old, old: { cluster }, n1, root } = story;
-  const settingsOf = async (name: string) => {
-    const { copies, minCopies } = (await volumesOn(n1)).find((volume) => volume.name === name)!;
-    return { copies: copies?.length, minCopies };
-  };
-  await assertUndisturbed(story, async () => {
-    for (const name of [...SITE_VOLUMES, "notes_data"]) {
-      await untilInSync(cluster, { name, count: 3 });
-      await cluster.until(`${name} has the minimum 2`, async () => (await settingsOf(name)).minCopies === 2);
-    }
-  });
-  await old.run("hypercore volume list", root);
-  assert.deepEqual(await settingsOf("notes_pair"), { copies: 2, minCopies: 1 });
-}
-
-async function makeUrlPrivate(story: Story): Promise<void> {
+async function assertUrlIsPrivate(story: Story): Promise<void> {
   await assertBarePort(story, { toPublic: 404 });
   const { out } = await story.old.attempt("hypercore check", story.root);
   assert.match(out, /notes: the URL of web answers only clients on a node or in a private network/);
-}
-
-async function stopRestarting({ old, n1, root }: Story): Promise<void> {
-  const box = () => replicaOf(n1, "notes/box");
-  const crash = async () => {
-    const { id, node, restarts } = await box();
-    await old.cluster.agents.find(({ name }) => name === node)!.touch(id, "/tmp/crash");
-    await old.cluster.until("the service has exited", async () => {
-      const now = await box();
-      return now.status === "failed" || (now.status === "running" && now.restarts > restarts);
-    });
-    return (await box()).status;
-  };
-  assert.equal(await crash(), "running");
-  const before = await replicasOn(n1);
-  await old.run("cd notes; hypercore up --yes", root);
-  assert.deepEqual(await replicasOn(n1), before);
-  assert.equal(await crash(), "failed");
-  await old.run("hypercore start notes/box", root);
 }
 
 async function useOldRecords({ old, n1, n3, root, token }: Story): Promise<void> {
@@ -327,11 +260,11 @@ async function restoreOldBackups(story: Story): Promise<void> {
     await visitor.isServed();
     assert.equal(await old.run(readMarks, root), `${kind}\n${kind}`);
     assert.deepEqual([...new Set(posts).difference(new Set(await postsOf(story)))], []);
-    for (const name of SITE_VOLUMES) await untilInSync(old.cluster, { name, count: 3 });
+    for (const name of SITE_VOLUMES) await untilInSync(old.cluster, { name, count: 2 });
   }
 }
 
-/** Runs `upgrade --all` of 0.5.0 with the working tree, and asserts that no client notices. Returns the command's output. */
+/** Runs `upgrade --all` of 0.6.0 with the working tree, and asserts that no client notices. Returns the command's output. */
 async function upgradeAll(story: Story, options: Omit<ReleaseOptions, "version">): Promise<string> {
   const { nodes, versions } = story.old;
   const release = await nodes.release({ ...options, version: versions.new });
@@ -386,12 +319,15 @@ async function assertBarePort({ old }: Story, { toPublic }: { toPublic: number }
       );
       return Number(stdout);
     };
-    assert.deepEqual({
-      name,
-      toPublic: await statusOf(PUBLIC_CLIENT, "/"),
-      toPrivate: await statusOf(privateClient, "/"),
-      hostPort: await statusOf(PUBLIC_CLIENT, `:${SITE_PORT}/`),
-    }, { name, toPublic, toPrivate: 200, hostPort: 200 });
+    assert.deepEqual(
+      {
+        name,
+        toPublic: await statusOf(PUBLIC_CLIENT, "/"),
+        toPrivate: await statusOf(privateClient, "/"),
+        hostPort: await statusOf(PUBLIC_CLIENT, `:${SITE_PORT}/`),
+      },
+      { name, toPublic, toPrivate: 200, hostPort: 200 },
+    );
   }
 }
 
