@@ -7,6 +7,7 @@ import type { HostNetwork } from "../../runtime/network/host_network.ts";
 import { IPV6_NETWORK } from "../../runtime/network/ipv6/addresses.ts";
 import { isPrivateAddress } from "../../runtime/access/private_address.ts";
 import type { EnrolledNodes } from "../cluster/members/enrolled_nodes.ts";
+import type { RecordKey } from "../cluster/records/core/kinds.ts";
 import type { StoredRecord } from "../cluster/records/core/record.ts";
 import type { Records } from "../cluster/records/records.ts";
 import type { Subnets } from "../cluster/subnets/mod.ts";
@@ -93,7 +94,7 @@ export class MemberAddresses implements AsyncDisposable {
       const known = subnets.allOf(id);
       return { addresses, subnets: known.length > 0 ? known : [pool] };
     });
-    const key = PREFIX + nodeId;
+    const key: RecordKey = `${PREFIX}${nodeId}`;
     const text = own.slice(0, MAX_MEMBER_ADDRESSES).join(" ");
     const isStale = this.#mayWrite && addressesIn(records.get(key)).join(" ") !== text;
     await Promise.all([

@@ -126,8 +126,3 @@ export function encodeGrpcMessage(text: string): string {
       .join("");
   });
 }
-
-/** Reports whether a call to another node failed because that node's release does not have the method. */
-export function isUnimplemented(error: unknown): boolean {
-  return error instanceof RuntimeError && ConnectError.from(error.cause).code === Code.Unimplemented;
-}

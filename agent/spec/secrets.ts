@@ -29,7 +29,7 @@ export function isSecretName(text: string): boolean {
 }
 
 /** Returns the key of the record with a secret's value. */
-export function secretKey(name: string): string {
+export function secretKey(name: string): `${typeof SECRET_PREFIX}${string}` {
   return `${SECRET_PREFIX}${name}`;
 }
 

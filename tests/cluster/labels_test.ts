@@ -10,6 +10,7 @@ import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import type { RecordKey } from "../../agent/cluster/records/core/kinds.ts";
 import { clientOf, startNodes } from "./nodes.ts";
 
 const TOKEN = "the-token-in-the-data-dir";
@@ -155,7 +156,7 @@ Deno.test("the Docker socket gets all labels of a service, or does not list it",
     for (const record of records.list(`${REVISION}shop/`)) {
       const revision = decodeRevision(records.open(record));
       for (const { service } of revision.services) service.isListed = undefined;
-      await records.put(record.key, encodeRevision(revision), { isSecret: true });
+      await records.put(record.key as RecordKey, encodeRevision(revision), { isSecret: true });
     }
     assert.equal(listed(), undefined);
   };

@@ -11,6 +11,7 @@ import {
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import type { RecordKey } from "../../agent/cluster/records/core/kinds.ts";
 import { until } from "../support/until.ts";
 import { clientOf, startNodes } from "./nodes.ts";
 
@@ -48,7 +49,7 @@ Deno.test("a service without a restart policy runs once, from its next deploy on
   const [record] = records.list(REVISION);
   const revision = fromBinary(AppRevisionSchema, records.open(record));
   revision.services[0].service.exitIsFinal = false;
-  await records.put(record.key, toBinary(AppRevisionSchema, revision), { isSecret: true });
+  await records.put(record.key as RecordKey, toBinary(AppRevisionSchema, revision), { isSecret: true });
   await planOf(apps.scale({ application: "shop", replicas: { old: 1 } }));
   const { id } = stateOf("old");
   engine.exit(id, 1);

@@ -6,6 +6,7 @@ import { PROXY_CERTIFICATE_FILE } from "../../agent/cluster/peer/certificate.ts"
 import { dialPeer, PROTOCOL } from "../../agent/cluster/peer/handshake/dial.ts";
 import { PeerKeys } from "../../agent/cluster/peer/handshake/peer_keys.ts";
 import { fingerprintOf } from "../../agent/cluster/peer/handshake/transcript.ts";
+import type { RecordKey } from "../../agent/cluster/records/core/kinds.ts";
 import { PROXY_PREFIX } from "../../agent/cluster/records/core/record.ts";
 import type { HopSettings } from "../../agent/proxy/types.ts";
 import { memoryHandshakeIdentity } from "../../agent/trust/beacon/testing.ts";
@@ -83,7 +84,7 @@ for (const isEnrolled of [true, false]) {
     await t.step("no member announces a certificate for another, which repairs its record", async () => {
       const other = n1.identity.nodeId, key = PROXY_PREFIX + other, { records } = n2.running;
       const known = await until("n2 knows n1", () => taken.settings.members[other]);
-      await records.put(key, der);
+      await records.put(key as RecordKey, der);
       await until("n1 has written it again", () => {
         assert.equal(taken.settings.members[other], known);
         return records.get(key)?.version.writer === other;

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import type { RecordKey } from "../../agent/cluster/records/core/kinds.ts";
 import { QUOTAS } from "../../agent/cluster/records/core/quotas.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { until } from "../support/until.ts";
@@ -12,7 +13,7 @@ Deno.test("a record of one node reaches the others, also a secret one and its re
   const [n1, n2, n3] = cluster.nodes.map(({ running }) => running.records);
   const seen: (string | undefined)[] = [];
   n3.listen("note/", ({ value }) => seen.push(value && text(value)));
-  await n1.put("note/a", bytes("one"));
+  await n1.put("note/a" as RecordKey, bytes("one"));
   const secret = await n1.put("secret/a", bytes("key"), { isSecret: true });
   assert.notEqual(text(secret.value!), "key");
   await until(
@@ -20,7 +21,7 @@ Deno.test("a record of one node reaches the others, also a secret one and its re
     () => [n2, n3].every((each) => each.get("note/a") && each.get("secret/a")),
   );
   assert.equal(text(n2.open(n2.get("secret/a")!)), "key");
-  await n2.put("note/a", bytes("two"), { replaces: n2.get("note/a")!.version });
+  await n2.put("note/a" as RecordKey, bytes("two"), { replaces: n2.get("note/a")!.version });
   await until("n3 has the change", () => text(n3.get("note/a")!.value!) === "two");
   await n3.remove("note/a");
   await until("it is removed", () => n1.get("note/a") === undefined);

@@ -4,6 +4,7 @@ import { decodeRevision, encodeRevision } from "../../agent/apps/store/revision_
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import type { RecordKey } from "../../agent/cluster/records/core/kinds.ts";
 import { clientOf, startNodes } from "./nodes.ts";
 
 const server = (image: string, keys = {}) => ({ image, healthcheck: { test: ["CMD", "true"] }, ...keys });
@@ -80,7 +81,7 @@ Deno.test("an update follows one rule for databases, volumes and start-first", a
         sideBySide: [],
         sharedWrites: [],
       };
-      await records.put(record.key, encodeRevision(revision), { isSecret: true });
+      await records.put(record.key as RecordKey, encodeRevision(revision), { isSecret: true });
     }
     assert.match(
       await cli("update shop/web --image web:6"),

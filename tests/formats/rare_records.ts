@@ -2,6 +2,7 @@ import { create } from "@bufbuild/protobuf";
 import { ApiKey } from "../../agent/api/tls/own_certificate.ts";
 import { pem } from "../../agent/cluster/peer/certificate.ts";
 import { makeCertificate, makeKey } from "../../agent/cluster/peer/make_certificate.ts";
+import type { RecordKey } from "../../agent/cluster/records/core/kinds.ts";
 import { LEFT_PREFIX } from "../../agent/cluster/records/core/record.ts";
 import type { RecordStore } from "../../agent/cluster/records/records.ts";
 import { RegistryLogins } from "../../agent/cluster/secrets/registry_logins.ts";
@@ -59,10 +60,10 @@ async function addMembers(records: RecordStore, nodeId: string): Promise<void> {
   await enrolled.deny({ id: GONE_ID, name: "n5" });
   const { id } = await enrolled.createToken({ ttlMs: 3_600_000, uses: 2 });
   await enrolled.redeem(id, { joiner: { id: LEFT_ID, name: "n4" }, isProved: () => true });
-  await records.put(LEFT_PREFIX + LEFT_ID, Uint8Array.of(1));
+  await records.put((LEFT_PREFIX + LEFT_ID) as RecordKey, Uint8Array.of(1));
   const publicKey = new Uint8Array(32).fill(7).toBase64();
   const end = encodeTunnelEndpoint({ kind: "wireguard", host: "192.0.2.1", port: 51_820, publicKey });
-  await records.put(TUNNEL_PREFIX + nodeId, end);
+  await records.put((TUNNEL_PREFIX + nodeId) as RecordKey, end);
 }
 
 async function addNetwork(records: RecordStore, nodeId: string): Promise<void> {

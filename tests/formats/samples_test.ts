@@ -1,12 +1,12 @@
 /** Reads what published releases have stored. If a test here fails, mend the code and not the samples: see docs/development/formats.md. */
 import assert from "node:assert/strict";
-import { globSync, readdirSync, readFileSync } from "node:fs";
+import { readdirSync, readFileSync } from "node:fs";
 import { dirname } from "node:path";
 import { fileURLToPath } from "node:url";
 import { fromJsonString } from "@bufbuild/protobuf";
 import { ApiTokens } from "../../agent/api/tokens/mod.ts";
 import { ClusterSecrets } from "../../agent/cluster/members/cluster_secrets.ts";
-import { kindOf, QUOTAS } from "../../agent/cluster/records/core/quotas.ts";
+import { kindOf, prefixesWhere } from "../../agent/cluster/records/core/kinds.ts";
 import type { RecordStore } from "../../agent/cluster/records/records.ts";
 import { derivedKeys } from "../../agent/cluster/records/sealing.ts";
 import { checkSignature } from "../../agent/cluster/records/signing.ts";
@@ -38,8 +38,6 @@ import { storedFields, storedMessages } from "./stored_fields.ts";
 
 const HERE = fileURLToPath(new URL(".", import.meta.url));
 const RELEASES = readdirSync(HERE).filter((name) => /^\d/.test(name));
-/** Constants of agent/ that look like the key of a record, and are none. */
-const NO_RECORDS = ["network", "application/json", "application/x-ndjson", "text/event-stream"];
 const has = assert.partialDeepStrictEqual;
 
 for (const release of RELEASES) {
@@ -145,16 +143,9 @@ for (const release of RELEASES.filter((each) => !["0.4.0", "0.5.0"].includes(eac
 }
 
 Deno.test("each kind of record has a sample", () => {
-  const files = globSync(`${HERE}../../agent/**/*.ts`).filter((path) => !/(_test|testing)\.ts$/.test(path));
-  const constants = files.flatMap((path) =>
-    Array.from(
-      readFileSync(path, "utf8").matchAll(/\b[A-Z_]+ = "([a-z-]+\/[a-z-]*)"/g),
-      ([, key]) => key.replace(/\/$/, ""),
-    )
-  );
-  const kinds = new Set([...constants, ...Object.values(QUOTAS).flatMap(({ kinds }) => kinds)]);
+  const kinds = new Set(prefixesWhere(() => true).map((prefix) => prefix.replace(/\/$/, "")));
   const sampled = new Set(RELEASES.flatMap((release) => [...kindsIn(release)]));
-  assert.deepEqual(kinds.difference(new Set(NO_RECORDS)), sampled);
+  assert.deepEqual(kinds, sampled);
 });
 
 /** Returns the kinds of a release's sample records. Where a kind has fixed keys, each of them counts as one. */

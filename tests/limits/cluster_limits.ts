@@ -6,6 +6,7 @@ import * as calls from "../../agent/api/call_limits.ts";
 import { MAX_GRANTS } from "../../agent/api/scope.ts";
 import { MAX_JOIN_TOKENS } from "../../agent/cluster/members/enrolled_nodes.ts";
 import { MAX_ENROLLED } from "../../agent/cluster/members/enrollers.ts";
+import type { RecordKey } from "../../agent/cluster/records/core/kinds.ts";
 import { type Quota, QUOTAS } from "../../agent/cluster/records/core/quotas.ts";
 import { MAX_SCOPE_SECRET_BYTES, MAX_SCOPE_SECRETS } from "../../agent/cluster/secrets/mod.ts";
 import { MAX_REGISTRIES } from "../../agent/cluster/secrets/registry_logins.ts";
@@ -57,7 +58,9 @@ async function store(
 ): Promise<void> {
   for (let first = records.list(prefix).length; first < count; first += BATCH) {
     const put = (at: number) =>
-      records.put(`${prefix}f${first + at}`, new Uint8Array(bytes ?? 0), { isSecret: bytes !== undefined });
+      records.put((`${prefix}f${first + at}`) as RecordKey, new Uint8Array(bytes ?? 0), {
+        isSecret: bytes !== undefined,
+      });
     await Promise.all(times(Math.min(BATCH, count - first), put));
   }
 }

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../gossip/random.ts";
+import type { RecordKey } from "../../agent/cluster/records/core/kinds.ts";
 import type { SignedRecord } from "../../agent/cluster/records/core/record.ts";
 import { contentOf, MAX_TOMBSTONES, RecordCluster, type RecordMember } from "./record_cluster.ts";
 
@@ -43,7 +44,7 @@ Deno.test("records are equal on all members after partitions, crashes, clock jum
         case 2:
         case 3:
         case 4: {
-          written.push(await member.store.put(key, bytes(`${step}`)) as SignedRecord);
+          written.push(await member.store.put(key as RecordKey, bytes(`${step}`)) as SignedRecord);
           break;
         }
         case 5:
@@ -83,7 +84,7 @@ Deno.test("records are equal on all members after partitions, crashes, clock jum
 Deno.test("a member that has missed an evicted tombstone brings back no removed record", async () => {
   const cluster = await RecordCluster.start(3, seededRandom(1));
   const [a, b, away] = cluster.members;
-  for (const key of ["app/kept", "app/removed"]) await a.store.put(key, bytes("1"));
+  for (const key of ["app/kept", "app/removed"]) await a.store.put(key as RecordKey, bytes("1"));
   await cluster.pass(30_000);
   away.side = 1;
   await away.store.put("app/own", bytes("2"));
@@ -154,7 +155,9 @@ Deno.test("an eviction on one side of a partition does not displace one on the o
 Deno.test("a cut-off member with a damaged file evicts no live record of the others", async () => {
   const cluster = await RecordCluster.start(3, seededRandom(1));
   const [a, , stale] = cluster.members;
-  for (const key of ["app/damaged", "app/again", "app/removed"]) await a.store.put(key, bytes("1"));
+  for (const key of ["app/damaged", "app/again", "app/removed"]) {
+    await a.store.put(key as RecordKey, bytes("1"));
+  }
   await a.store.remove("app/again");
   await cluster.pass(30_000);
   stale.side = 1;
@@ -173,7 +176,7 @@ Deno.test("removed records do not return through a new member", async () => {
   for (const isNewFirst of [true, false]) {
     const cluster = await RecordCluster.start(3, seededRandom(1));
     const [a, b, away] = cluster.members;
-    for (const key of ["app/kept", "app/removed"]) await a.store.put(key, bytes("1"));
+    for (const key of ["app/kept", "app/removed"]) await a.store.put(key as RecordKey, bytes("1"));
     await cluster.pass(30_000);
     away.isUp = false;
     await b.store.remove("app/removed");
@@ -258,7 +261,7 @@ Deno.test("a member whose clock jumps by a year loses no record and brings back 
   for (const skewMs of [365 * DAY_MS, -365 * DAY_MS]) {
     const cluster = await RecordCluster.start(3, seededRandom(1));
     const [a, b, wrong] = cluster.members;
-    for (const key of ["app/1", "app/2"]) await a.store.put(key, bytes("1"));
+    for (const key of ["app/1", "app/2"]) await a.store.put(key as RecordKey, bytes("1"));
     await cluster.pass(30_000);
     wrong.side = 1;
     await wrong.store.put("app/own", bytes("2"));

@@ -19,6 +19,7 @@ import {
 import { UnfinishedPurges } from "../../operations/purge/unfinished_purges.ts";
 import { isRole, type Principal } from "../../rpc/principal.ts";
 import { scopeKey, scopesOverlap } from "../../spec/scope_names.ts";
+import type { RecordKey } from "../../cluster/records/core/kinds.ts";
 import {
   checkNewToken,
   checkOverlap,
@@ -200,7 +201,7 @@ export class ApiTokens {
   async #write(token: ApiToken, hash: Uint8Array): Promise<void> {
     const field = token.limits === undefined ? "secretHash" : "limitedSecretHash";
     const record = create(TokenRecordSchema, { token, [field]: hash });
-    const key = TOKEN_PREFIX + token.name;
+    const key: RecordKey = `${TOKEN_PREFIX}${token.name}`;
     const replaces = this.#records.get(key)?.version ?? NO_VERSION;
     await this.#records.put(key, toBinary(TokenRecordSchema, record), { replaces });
   }

@@ -6,6 +6,7 @@ import {
   PendingFoldersSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
+import type { RecordKey } from "../../cluster/records/core/kinds.ts";
 import { DIRECTORIES, ownerOf } from "./keys.ts";
 
 /** The records of applications' host directories and grants. They outlive the application. */
@@ -55,7 +56,7 @@ export class StoredDirectories {
 
   /** Stores an application's record of host directories, if it has changed. */
   async put(name: string, directories: AppFolders): Promise<void> {
-    const key = `${DIRECTORIES}${name}`;
+    const key: RecordKey = `${DIRECTORIES}${name}`;
     const value = toBinary(AppFoldersSchema, directories);
     if (value.toHex() === (this.#records.get(key)?.value?.toHex() ?? "")) return;
     await (value.length === 0 ? this.#records.remove(key) : this.#records.put(key, value));

@@ -8,6 +8,7 @@ import {
   AppRolloutSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
+import { prefixesWhere, type RecordKey } from "../../cluster/records/core/kinds.ts";
 import type { Quota, QuotaLevel } from "../../cluster/records/core/quotas.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import { NO_VERSION, type RecordStore } from "../../cluster/records/records.ts";
@@ -68,7 +69,7 @@ export class AppRecords {
 
   /** Returns the state of the latest rollout, and when and by which node it was stored. */
   rollout(name: string): { value: AppRollout } & Origin | undefined {
-    const key = `${ROLLOUT}${name}`;
+    const key: RecordKey = `${ROLLOUT}${name}`;
     const value = this.#decode(key, (bytes) => fromBinary(AppRolloutSchema, bytes));
     return value && { value, ...originOf(this.#records.get(key))! };
   }
@@ -79,7 +80,7 @@ export class AppRecords {
    * {@linkcode watch}, and then route requests to the rollout's `servingIds`.
    */
   async putRollout(name: string, rollout: AppRollout, replaced: AppRollout | undefined): Promise<void> {
-    const key = `${ROLLOUT}${name}`;
+    const key: RecordKey = `${ROLLOUT}${name}`;
     const current = this.#records.get(key);
     const isReplaced = current === undefined
       ? replaced === undefined
@@ -102,7 +103,9 @@ export class AppRecords {
    * application.
    */
   async forgetRemoved(name: string): Promise<void> {
-    for (const prefix of [HOSTNAMES, VERSIONS_PREFIX]) await this.#records.remove(prefix + name);
+    for (const prefix of prefixesWhere(({ atPurge }) => atPurge === "deleted")) {
+      await this.#records.remove(prefix + name);
+    }
     await new PortAccessRecords(this.#records).removeWhere(({ owner, workloadId }) =>
       owner === name && workloadId === ""
     );

@@ -1,5 +1,6 @@
 import type { AppRecord, AppRevision, AppRollout, Content } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isPartial, numberOf } from "../../cluster/core/revision_key.ts";
+import type { RecordKey } from "../../cluster/records/core/kinds.ts";
 import type { Amount } from "../../cluster/records/core/quotas.ts";
 import { sizeOf, type StoredRecord } from "../../cluster/records/core/record.ts";
 import { NO_VERSION, type RecordStore } from "../../cluster/records/records.ts";
@@ -122,7 +123,7 @@ export class AppRevisions {
     // may belong to a just removed application of the same name, and its deletion may reach this node later.
     const isNew = !this.#apps.names.has(name);
     for (const { digest, data } of contents) {
-      const content = `${CONTENT}${name}/${digest}`;
+      const content: RecordKey = `${CONTENT}${name}/${digest}`;
       if (isNew || this.#records.get(content) === undefined) {
         await this.#records.put(content, data, { isSecret: true });
       }
@@ -279,7 +280,10 @@ export class AppRevisions {
   /** Stores a deleted revision or file content again, unless it has already been restored. */
   async restore(removed: StoredRecord): Promise<void> {
     if (this.#records.get(removed.key) !== undefined) return;
-    await this.#records.put(removed.key, this.#records.open(removed), { isSecret: true, isRestored: true });
+    await this.#records.put(removed.key as RecordKey, this.#records.open(removed), {
+      isSecret: true,
+      isRestored: true,
+    });
   }
 
   /**

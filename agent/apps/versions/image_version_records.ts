@@ -113,7 +113,7 @@ export class ImageVersionRecords {
     const { versions, lastRun, data, history } = this.#read(application);
     const isNew = this.#records.get(VERSIONS_PREFIX + application) === undefined;
     await this.#records.put(
-      VERSIONS_PREFIX + application,
+      `${VERSIONS_PREFIX}${application}`,
       toBinary(AppImagesSchema, create(AppImagesSchema, { versions, lastRun, data, history, ...changed })),
     );
     if (isNew) await this.#evict();

@@ -9,6 +9,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/member_pb.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import type { RecordKey } from "../records/core/kinds.ts";
 import { DENIED_PREFIX, MEMBER_PREFIX, PROXY_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import { NO_VERSION, type Records, type RecordStore } from "../records/records.ts";
 import { SUBNET_PREFIX } from "../subnets/subnet_records.ts";
@@ -312,7 +313,7 @@ export class EnrolledNodes {
     for (let n = 0; n < uses; n++) {
       // Each of the token's allowed uses has its own lock, so that two members never grant the same use to
       // different joining nodes.
-      const key = `${TOKEN_PREFIX}${id}/${n}`;
+      const key: RecordKey = `${TOKEN_PREFIX}${id}/${n}`;
       if (records.get(key) !== undefined || !await reserve(key) || records.get(key) !== undefined) continue;
       await records.put(
         key,

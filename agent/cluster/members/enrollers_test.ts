@@ -3,6 +3,7 @@ import { create, toBinary } from "@bufbuild/protobuf";
 import { EnrolResponse_MemberSchema, MemberRecordSchema } from "../../../proto/gen/hypercore/v1/member_pb.ts";
 import { RecordSchema } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import type { RecordKey } from "../records/core/kinds.ts";
 import type { SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { memoryStore } from "../records/testing.ts";
@@ -45,7 +46,7 @@ class View implements AsyncDisposable {
     by.store.table.apply({ kind: "forgotten", key });
     by.store.table.apply({ kind: "progress", hasSynced: false, counter: this.#own.store.table.counter });
     const value = toBinary(MemberRecordSchema, create(MemberRecordSchema, { tokenCreator }));
-    const record = await by.store.put(key, value) as SignedRecord;
+    const record = await by.store.put(key as RecordKey, value) as SignedRecord;
     await this.#own.store.merge([create(RecordSchema, toWire(record))]);
   }
 

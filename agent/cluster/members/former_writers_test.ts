@@ -4,10 +4,11 @@ import { RecordSchema } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import type { RecordStore } from "../records/records.ts";
 import { memoryStore } from "../records/testing.ts";
 import { toWire } from "../records/wire.ts";
+import type { RecordKey } from "../records/core/kinds.ts";
 import { formerWriters } from "./enrollers.ts";
 
 async function put(store: RecordStore, key: string) {
-  await store.put(key, Uint8Array.of(1));
+  await store.put(key as RecordKey, Uint8Array.of(1));
   return create(RecordSchema, toWire(store.table.get(key)!));
 }
 

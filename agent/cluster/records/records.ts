@@ -4,8 +4,9 @@ import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { Batch } from "./core/batch.ts";
 import { RANGE_TOMBSTONE_PREFIX, RangeTombstone, tombstonesToCompact } from "./core/range_tombstone.ts";
 import { journalBytes, readJournal } from "./core/journal.ts";
+import { kindOf, type RecordKey } from "./core/kinds.ts";
 import { MAX_VALUE_BYTES, TOMBSTONE_SHARE } from "./core/limits.ts";
-import { kindOf, levelOf, type Quota, type QuotaLevel, quotaOf } from "./core/quotas.ts";
+import { levelOf, type Quota, type QuotaLevel, quotaOf } from "./core/quotas.ts";
 import {
   compareRecords,
   DENIED_PREFIX,
@@ -68,6 +69,7 @@ export const NO_VERSION: RecordVersion = { counter: 0, writer: "" };
 
 /**
  * Key-value records that are replicated to all members of the cluster, such as `member/ID` or `api-token/ID`.
+ * Their kinds are declared in core/kinds.ts.
  * A quarantined record (see {@linkcode Writers}) is hidden from reads, but can be replaced or removed.
  */
 export interface Records {
@@ -79,7 +81,7 @@ export interface Records {
    * Writes a record. Resolves when it is on this node's disk; replication to the other members is asynchronous. Throws `invalid`
    * (also if the value is too large), `exhausted` if its quota is full, or `precondition` if `replaces` is not the current version.
    */
-  put(key: string, value: Uint8Array, options?: PutOptions): Promise<StoredRecord>;
+  put(key: RecordKey, value: Uint8Array, options?: PutOptions): Promise<StoredRecord>;
   /**
    * Removes a record, if it exists. With `basis`, keeps a record whose version on this node has become another one. Throws
    * `invalid` for keys below `denied/`, which revoke nodes permanently.
@@ -194,7 +196,7 @@ export class RecordStore implements Records, AsyncDisposable {
     return levelOf(quota, this.table.usage);
   }
 
-  async put(key: string, value: Uint8Array, options: PutOptions = {}): Promise<StoredRecord> {
+  async put(key: RecordKey, value: Uint8Array, options: PutOptions = {}): Promise<StoredRecord> {
     const problem = keyProblem(key) ??
       (value.length > MAX_VALUE_BYTES
         ? `it has ${value.length} bytes, the limit is ${MAX_VALUE_BYTES}`
@@ -235,7 +237,7 @@ export class RecordStore implements Records, AsyncDisposable {
       others,
       former: this.table.rangeTombstonesOf(kind),
     });
-    const prefix = `${RANGE_TOMBSTONE_PREFIX}${kind}/`;
+    const prefix = `${RANGE_TOMBSTONE_PREFIX}${kind}/` as const;
     const included = this.table.withPrefix(prefix);
     await this.put(`${prefix}${author.nodeId}-${this.table.counter}`, rangeTombstone.encode());
     for (const { key, version: basis } of included) await this.#write(key, { basis });

@@ -4,6 +4,7 @@ import { RecordSchema } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { recordAuthor } from "../../trust/beacon/signatures.ts";
 import { memoryIdentity } from "../../trust/beacon/testing.ts";
+import type { RecordKey } from "./core/kinds.ts";
 import { MAX_KEY_LENGTH, MAX_VALUE_BYTES } from "./core/limits.ts";
 import type { SignedRecord } from "./core/record.ts";
 import { RecordFile } from "./record_file.ts";
@@ -70,11 +71,14 @@ Deno.test("concurrent writes share a disk access, and the file is rarely rewritt
 Deno.test("rule 8: invalid keys and large values are refused", async () => {
   const store = await memoryStore();
   const key = `app/${"x".repeat(MAX_KEY_LENGTH - 4)}`;
-  await store.put(key, new Uint8Array(MAX_VALUE_BYTES), { isSecret: true });
-  await assert.rejects(store.put(`${key}x`, bytes("")), /it has 257 characters, the limit is 256$/);
+  await store.put(key as RecordKey, new Uint8Array(MAX_VALUE_BYTES), { isSecret: true });
+  await assert.rejects(
+    store.put(`${key}x` as RecordKey, bytes("")),
+    /it has 257 characters, the limit is 256$/,
+  );
   await assert.rejects(store.put("app/x", new Uint8Array(MAX_VALUE_BYTES + 1)), /the limit is 524288$/);
   for (const wrong of ["", "app", "app/", "/x", "app/a b", "App/x", "app/\n"]) {
-    await assert.rejects(store.put(wrong, bytes("")), /a key is a kind and a name/);
+    await assert.rejects(store.put(wrong as RecordKey, bytes("")), /a key is a kind and a name/);
   }
   await assert.rejects(store.remove("denied/x"), /a revocation is permanent$/);
   // The largest sealed record is accepted by other members.
@@ -142,7 +146,7 @@ Deno.test("a damaged file is kept under another name, and the other records stay
   try {
     const disk = new RecordFile(`${dir}/records`);
     const store = await memoryStore({ disk });
-    for (const key of ["app/x", "app/y", "app/z"]) await store.put(key, bytes(key));
+    for (const key of ["app/x", "app/y", "app/z"]) await store.put(key as RecordKey, bytes(key));
     const content = await Deno.readFile(disk.path);
     const at = content.toHex().indexOf(bytes("app/y").toHex()) / 2;
     await Deno.writeFile(disk.path, content.with(at, 0));
@@ -201,7 +205,7 @@ Deno.test("the file is rewritten even if the agent restarts before each doubling
 Deno.test("records are listed by any prefix, in the order of their keys", async () => {
   const store = await memoryStore();
   const keys = ["app-x/a", "app/a", "app/a-b/c", "app/a/b", "app/a/b/c", "app/ab", "secret/a"];
-  for (const key of keys.toReversed()) await store.put(key, bytes("1"));
+  for (const key of keys.toReversed()) await store.put(key as RecordKey, bytes("1"));
   for (const removed of ["", "app/a/b"]) {
     await store.remove(removed);
     for (const prefix of ["", "ap", "app/", "app/a", "app/a/", "app/a/b/", "app/b/", "none/"]) {

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { RecordSchema } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import type { RecordKey } from "./core/kinds.ts";
 import type { SignedRecord } from "./core/record.ts";
 import { derivedKeys } from "./sealing.ts";
 import { takeOver } from "./take_over.ts";
@@ -13,7 +14,8 @@ const wire = (record: unknown) => create(RecordSchema, toWire(record as SignedRe
 
 Deno.test("records of a revoked member are refused, unless another member took them over", async () => {
   const [one, revoked] = [await memoryStore(), await memoryStore()];
-  const put = async (key: string, isSecret = false) => wire(await revoked.put(key, bytes(key), { isSecret }));
+  const put = async (key: string, isSecret = false) =>
+    wire(await revoked.put(key as RecordKey, bytes(key), { isSecret }));
   await one.merge([await put("app/early"), await put("secret/early", true)]);
   const { writer } = revoked.get("secret/early")!.version;
   await takeOver(one, { isAffected: ({ version }) => version.writer === writer, log: silentLog });

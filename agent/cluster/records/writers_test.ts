@@ -11,6 +11,7 @@ import { NO_VERSION } from "./records.ts";
 import { takeOver } from "./take_over.ts";
 import { MemoryRecordDisk, memoryStore } from "./testing.ts";
 import { toWire } from "./wire.ts";
+import type { RecordKey } from "./core/kinds.ts";
 
 const VALUE = Uint8Array.of(1);
 
@@ -31,7 +32,7 @@ async function node({ isEnforced = true } = {}) {
     records,
     wire,
     reopen: () => memoryStore(parts),
-    put: (key: string) => records.put(key, VALUE).then(() => wire(key)),
+    put: (key: string) => records.put(key as RecordKey, VALUE).then(() => wire(key)),
     /** Returns the keys of the records in force, without those of members. */
     keys: () => records.list("").map(({ key }) => key).filter((key) => !/^(member|denied)\//.test(key)),
   };
@@ -189,4 +190,26 @@ Deno.test("what a revoked node wrote is suspended by kind, as soon as the revoca
   await pull(one, other);
   assert.deepEqual(one.keys(), [...valid, "api-token/t", "schedule/s"].sort());
   assert.equal(one.records.table.get("image/i")!.value, undefined);
+});
+
+Deno.test("a revocation forgets neither the images that ran on data, nor the default number of copies", async () => {
+  const [n1, n2] = await cluster(2);
+  const keys = ["app-images/shop", "volume-default/copies"] as const;
+  for (const key of keys) await n2.put(key);
+  await pull(n1, n2);
+  await revoke(n2, n1);
+  assert.deepEqual(n1.keys(), keys);
+  for (const key of keys) {
+    assert.equal(n1.records.writers.unconfirmedWriter(n1.records.table.get(key)!), n2.id);
+  }
+});
+
+Deno.test("a record of an unknown kind does not compile, and is quarantined at a revocation", async () => {
+  const [n1, n2] = await cluster(2);
+  // @ts-expect-error The kind has no row in core/kinds.ts.
+  await n2.records.put("of-later-release/a", VALUE);
+  await pull(n1, n2);
+  assert.deepEqual(n1.keys(), ["of-later-release/a"]);
+  await revoke(n2, n1);
+  assert.deepEqual(n1.keys(), []);
 });

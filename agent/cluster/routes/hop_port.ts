@@ -10,6 +10,7 @@ import type { Feature } from "../../rpc/mod.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import { type PeerCertificate, pem } from "../peer/certificate.ts";
 import { MAX_KEYS } from "../peer/handshake/peer_keys.ts";
+import type { RecordKey } from "../records/core/kinds.ts";
 import { PROXY_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import type { Records } from "../records/records.ts";
 
@@ -121,7 +122,7 @@ export class HopPort implements Feature {
 
   async #announce(): Promise<void> {
     const { nodeId, certificate, records, log } = this.#options;
-    const key = PROXY_PREFIX + nodeId;
+    const key: RecordKey = `${PROXY_PREFIX}${nodeId}`;
     const record = records.get(key);
     if (record && certificateIn(record) === certificate.certPem) return;
     await records.put(key, certificate.der).catch(

@@ -4,6 +4,7 @@ import { cannot } from "../../../runtime/lib/errors.ts";
 import type { Credentials } from "../../../runtime/image/mod.ts";
 import { parseRegistry } from "../../../runtime/image/reference.ts";
 import type { Records } from "../records/records.ts";
+import type { RecordKey } from "../records/core/kinds.ts";
 
 const PREFIX = "registry/";
 
@@ -88,7 +89,7 @@ export class RegistryLogins {
 }
 
 /** Returns the key of the record with the credentials of a registry. */
-export function registryKey(registry: string): string {
+export function registryKey(registry: string): RecordKey {
   // Brackets of IPv6 addresses are not allowed in keys.
   return `${PREFIX}${registry.toLowerCase().replace(/[[\]]/g, "@")}`;
 }

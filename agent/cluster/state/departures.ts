@@ -1,5 +1,6 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import type { RecordKey } from "../records/core/kinds.ts";
 import { LEFT_PREFIX } from "../records/core/record.ts";
 import type { Records } from "../records/records.ts";
 import type { ClusterCore } from "../core/cluster_core.ts";
@@ -47,7 +48,7 @@ export function recordDepartures(records: Records, options: DepartureOptions): D
   stack.defer(membership.listen({
     members: removeOutdated,
     memberEvent({ id, status }) {
-      const key = LEFT_PREFIX + id;
+      const key: RecordKey = `${LEFT_PREFIX}${id}`;
       if (status !== "left" || id === nodeId || !isRecorder(key)) return;
       if (new Set(requestRecords.memberIds()).has(id)) records.put(key, Uint8Array.of(1)).catch(warn);
     },

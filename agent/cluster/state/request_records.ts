@@ -10,6 +10,7 @@ import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { redactRequest } from "../../spec/redaction.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
+import type { RecordKey } from "../records/core/kinds.ts";
 import { LEFT_PREFIX, MEMBER_PREFIX, REQUEST_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
@@ -159,7 +160,7 @@ export class RequestRecords implements StoredRequests {
       for (const record of this.#recordsOf(nodeId)) {
         const id = this.#decode(record)?.state.id;
         if (id !== undefined && needed.has(id) && !present.has(id)) present.set(id, record);
-        else unused.add(record.key);
+        else unused.add(record.key as RecordKey);
       }
       const values = this.#changes(plan.wanted, present);
       const results = await Promise.allSettled([
@@ -224,11 +225,11 @@ export class RequestRecords implements StoredRequests {
   #changes(
     wanted: readonly WorkloadState[],
     present: ReadonlyMap<string, StoredRecord>,
-  ): Map<string, Uint8Array> {
+  ): Map<RecordKey, Uint8Array> {
     const { nodeId, nodeName, ownRequests } = this.#options;
     const requests = ownRequests();
     const used = new Set(Array.from(present.values(), ({ key }) => key));
-    const values = new Map<string, Uint8Array>();
+    const values = new Map<RecordKey, Uint8Array>();
     let number = 0;
     for (const state of wanted) {
       const { id, generation, createdAtMs, url, mirrored, sourceRequest } = state;
@@ -255,7 +256,7 @@ export class RequestRecords implements StoredRequests {
         continue;
       }
       while (used.has(keyOf(nodeId, number))) number++;
-      const key = before?.key ?? keyOf(nodeId, number);
+      const key = before?.key as RecordKey | undefined ?? keyOf(nodeId, number);
       used.add(key);
       values.set(key, toBinary(RequestRecordSchema, next));
     }
@@ -316,6 +317,6 @@ export class RequestRecords implements StoredRequests {
   }
 }
 
-function keyOf(nodeId: string, last: number | typeof LEFT): string {
+function keyOf(nodeId: string, last: number | typeof LEFT): RecordKey {
   return `${REQUEST_PREFIX}${nodeId}/${last}`;
 }

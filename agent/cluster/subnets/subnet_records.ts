@@ -8,6 +8,7 @@ import {
   type SubnetRequest,
 } from "../../../proto/gen/hypercore/v1/member_pb.ts";
 import { parseSubnet, parseVirtualNetwork } from "../../../runtime/network/subnet.ts";
+import type { RecordKey } from "../records/core/kinds.ts";
 import { DENIED_PREFIX, MEMBER_PREFIX, type SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { type Claim, Claims, inNetwork, MAX_FURTHER_SUBNETS, type SubnetNeeds } from "./core/claims.ts";
@@ -66,7 +67,7 @@ export class SubnetRecords {
 
   /** Stores a node's claim to its subnets, unless it is stored already. */
   async put(nodeId: string, claim: Claim): Promise<void> {
-    const key = SUBNET_PREFIX + nodeId;
+    const key: RecordKey = `${SUBNET_PREFIX}${nodeId}`;
     const stored = this.#read(key);
     if (!isDeepStrictEqual(stored, inNetwork(claim))) await this.#write(key, claim);
   }
@@ -144,7 +145,7 @@ export class SubnetRecords {
     return record && this.#records.read(record, (value) => parseClaim(fromBinary(SubnetRecordSchema, value)));
   }
 
-  async #write(key: string, claim: Claim): Promise<void> {
+  async #write(key: RecordKey, claim: Claim): Promise<void> {
     await this.#records.put(key, toBinary(SubnetRecordSchema, claimMessage(claim)));
   }
 }

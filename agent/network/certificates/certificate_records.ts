@@ -10,6 +10,7 @@ import {
   DomainCertificateRecordSchema,
 } from "../../../proto/gen/hypercore/v1/certificate_pb.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
+import type { RecordKey } from "../../cluster/records/core/kinds.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { AccountKey } from "./acme/account_key.ts";
@@ -192,12 +193,12 @@ export class CertificateRecords {
     return () => stops.forEach((stop) => stop());
   }
 
-  #order(prefix: string, name: string): StoredOrder | undefined {
+  #order(prefix: Prefix, name: string): StoredOrder | undefined {
     const record = this.#records.get(keyOf(prefix, name));
     return record && this.#records.read(record, (value) => fromBinary(CertificateOrderRecordSchema, value));
   }
 
-  async #putOrder(prefix: string, name: string, order: OrderInit): Promise<StoredRecord> {
+  async #putOrder(prefix: Prefix, name: string, order: OrderInit): Promise<StoredRecord> {
     const value = toBinary(CertificateOrderRecordSchema, create(CertificateOrderRecordSchema, order));
     return await this.#records.put(keyOf(prefix, name), value, { isSecret: true });
   }
@@ -226,9 +227,11 @@ export function accountId(directory: string, kid = ""): string {
   return createHash("sha256").update(JSON.stringify([directory, kid])).digest("hex").slice(0, 16);
 }
 
+type Prefix = typeof CERTIFICATE_PREFIX | typeof ORDER_PREFIX | typeof REQUEST_PREFIX;
+
 /** Returns the record key for a domain. The `*` of a wildcard domain is replaced by `+`, because record keys cannot contain `*`. */
-function keyOf(prefix: string, name: string): string {
-  return prefix + name.replace("*", "+");
+function keyOf(prefix: Prefix, name: string): RecordKey {
+  return `${prefix}${name.replace("*", "+")}`;
 }
 
 function nameOf({ key }: StoredRecord): string {

@@ -213,7 +213,7 @@ export class NodeTunnel implements Feature {
     const { identity, records, log } = this.#options;
     if (this.#isAnnounced || performance.now() < this.#announceMs) return;
     this.#announceMs = performance.now() + ANNOUNCE_MS;
-    await records.put(TUNNEL_PREFIX + identity.nodeId, encodeTunnelEndpoint(this.#own.end)).catch(
+    await records.put(`${TUNNEL_PREFIX}${identity.nodeId}`, encodeTunnelEndpoint(this.#own.end)).catch(
       onFailure(log).warn("cannot announce this node's tunnel endpoint"),
     );
   }

@@ -12,8 +12,14 @@ import { BY_CLUSTER } from "../../apps/validation/token_changes.ts";
 import { limitsTokens } from "../../spec/home/project_home.ts";
 import type { AppStore } from "../../apps/store/app_store.ts";
 import { numberOf, revisionKey } from "../../cluster/core/revision_key.ts";
+import {
+  applicationInKey,
+  prefixesWhere,
+  type RecordKey,
+  rulesOf,
+} from "../../cluster/records/core/kinds.ts";
 import { RECOVERED_WRITER, type StoredRecord } from "../../cluster/records/core/record.ts";
-import type { Records, RecordStore } from "../../cluster/records/records.ts";
+import { type PutOptions, type Records, type RecordStore } from "../../cluster/records/records.ts";
 import { Closure, PortAccessSchema } from "../../../proto/gen/hypercore/v1/port_access_pb.ts";
 import { closureOf } from "../../network/ports/access/decision.ts";
 import { PORT_ACCESS_PREFIX } from "../../network/ports/access/records.ts";
@@ -25,26 +31,10 @@ const APP = "app/";
 const ROLLOUT = "app-rollout/";
 const TOKEN = "api-token/";
 const APP_PARTS = ["content/", "app-revision/"];
-/** Matches the keys whose second part is the name of an application. */
-const OF_APPLICATION = /^(content|app-[a-z]+)\//;
-/**
- * Key prefixes of the records that a backup includes besides applications, settings, tokens and closed ports, in the order of their
- * recovery. All other records are about nodes, which no longer exist at a recovery.
- */
-const COPIED = [
-  "secret/",
-  "registry/",
-  "app-hostnames/",
-  "app-folders/",
-  "app-home/",
-  "acme-account/",
-  "domain-certificate/",
-  "certificate/api-key",
-  "schedule-run/",
-  "schedule/",
-];
-/** Key prefixes of the records that a recovery never overwrites, even if they are older than the recovery. */
-const KEPT = ["secret/", "registry/", "schedule-run/", "schedule/"];
+/** Key prefixes of the records that a recovery stores unchanged, in the order of their recovery. */
+const COPIED = prefixesWhere(({ offsite }) => offsite === "overwrites" || offsite === "adds");
+/** Key prefixes of the records that a backup includes besides the settings. */
+const SAVED = prefixesWhere(({ offsite }) => offsite !== "omitted").filter((each) => each !== SETTING_PREFIX);
 
 export interface RecoveredRecordsOptions {
   records: Pick<Records, "list" | "put">;
@@ -79,11 +69,7 @@ export function savedRecords(
   );
   return [
     ...settings.map((record) => saved(record, records.writers.unconfirmedWriter(record))),
-    ...[...COPIED, PORT_ACCESS_PREFIX, TOKEN, ...APP_PARTS, ROLLOUT, APP].flatMap((prefix) =>
-      records.list(prefix)
-    ).map((
-      record,
-    ) => saved(record)),
+    ...SAVED.flatMap((prefix) => records.list(prefix)).map((record) => saved(record)),
   ];
 }
 
@@ -110,8 +96,7 @@ export function applicationOfRoot(
  */
 export function isRecordOf(application: string, { key, value }: SavedRecord): boolean {
   if (key.startsWith(PORT_ACCESS_PREFIX)) return fromBinary(PortAccessSchema, value).owner === application;
-  const [kind, owner] = key.split("/");
-  return owner === application && /^(app|app-.+|content)$/.test(kind);
+  return applicationInKey(key) === application;
 }
 
 /**
@@ -126,32 +111,38 @@ export async function recoverRecords(
   const { isChanged = () => false } = options;
   // The records of an application are copied again until the application itself is recovered, because the cluster
   // deletes revisions and files that belong to no application.
-  const isNewer = (key: string) =>
-    isChanged(key) && (!OF_APPLICATION.test(key) || isChanged(`${APP}${key.split("/")[1]}`));
+  const isNewer = (key: string) => {
+    const application = applicationInKey(key);
+    return isChanged(key) && (application === undefined || isChanged(`${APP}${application}`));
+  };
+  // The steps below store only records whose keys begin with the prefix of a declared kind.
+  const put = (key: string, value: Uint8Array, putOptions?: PutOptions) =>
+    options.records.put(key as RecordKey, value, putOptions);
   const copy = async (prefixes: readonly string[]) => {
     for (const prefix of prefixes) {
-      const kept = new Set(KEPT.includes(prefix) ? options.records.list(prefix).map(({ key }) => key) : []);
+      const isAdded = rulesOf(prefix).offsite === "adds";
+      const kept = new Set(isAdded ? options.records.list(prefix).map(({ key }) => key) : []);
       const found = saved.filter(({ key }) => key.startsWith(prefix) && !kept.has(key) && !isNewer(key));
       await Promise.all(
-        found.map(({ key, value, isSecret }) => options.records.put(key, value, { isSecret })),
+        found.map(({ key, value, isSecret }) => put(key, value, { isSecret })),
       );
     }
   };
   const present = new Set(options.records.list(SETTING_PREFIX).map(({ key }) => key));
   for (const { key, value, isSecret, revokedWriter } of saved) {
     if (!key.startsWith(SETTING_PREFIX) || present.has(key)) continue;
-    await options.records.put(key, value, { isSecret, revokedWriter });
+    await put(key, value, { isSecret, revokedWriter });
   }
   // A token may have been removed after the backup, so each one stays quarantined until an operator confirms it.
   for (const { key, value, isSecret } of recoveredTokens(saved, options.records)) {
-    await options.records.put(key, value, { isSecret, revokedWriter: RECOVERED_WRITER });
+    await put(key, value, { isSecret, revokedWriter: RECOVERED_WRITER });
   }
   await copy(COPIED);
   // A port that this cluster has closed must not open because it was open at the time of the backup.
   const recorded = new Set(options.records.list(PORT_ACCESS_PREFIX).map(({ key }) => key));
   for (const { key, value } of saved.filter(({ key }) => key.startsWith(PORT_ACCESS_PREFIX))) {
     const isClosed = closureOf(fromBinary(PortAccessSchema, value)) !== Closure.NONE;
-    if (isClosed || !recorded.has(key)) await options.records.put(key, value);
+    if (isClosed || !recorded.has(key)) await put(key, value);
   }
   const names: string[] = [];
   for (const { key, value } of saved.filter(({ key }) => key.startsWith(APP))) {

@@ -155,3 +155,15 @@ Deno.test("a continued recovery undoes nothing that was changed or removed meanw
   assert.deepEqual([records.get("schedule/mail"), apps.record("removed")], [undefined, undefined]);
   assert.notEqual(apps.record("waiting"), undefined);
 });
+
+Deno.test("a recovery brings back the default copies, the images that ran on data, and unfinished purges", async () => {
+  const [lost, records] = [await memoryStore(), await memoryStore()];
+  const keys = ["app-images/shop", "scope-purge/acme", "volume-default/copies"] as const;
+  for (const key of [...keys, "tunnel/n1"] as const) await lost.put(key, Uint8Array.of(2));
+  await recoverRecords(savedRecords(lost), fake<Options>({ records }));
+  assert.deepEqual(records.list("").map(({ key, value }) => [key, value![0]]), keys.map((key) => [key, 2]));
+
+  await records.put("volume-default/copies", Uint8Array.of(3));
+  await recoverRecords(savedRecords(lost), fake<Options>({ records }));
+  assert.equal(records.get("volume-default/copies")!.value![0], 3, "the new cluster's own default stays");
+});

@@ -1,4 +1,5 @@
 import type { RecordStore } from "../../cluster/records/records.ts";
+import type { RecordKey } from "../../cluster/records/core/kinds.ts";
 
 /** Key prefix of the records. A pattern follows, with `+` in place of `*`, which a key cannot contain. */
 const PREFIX = "scope-purge/";
@@ -27,8 +28,8 @@ export class UnfinishedPurges {
   }
 }
 
-function keysOf(scope: string): string[] {
-  return scope.split(",").map((pattern) => PREFIX + pattern.replace("*", "+"));
+function keysOf(scope: string): RecordKey[] {
+  return scope.split(",").map((pattern) => `${PREFIX}${pattern.replace("*", "+")}` as const);
 }
 
 function patternOf(key: string): string {

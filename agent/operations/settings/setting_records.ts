@@ -17,7 +17,7 @@ import type { ClusterSettings } from "../../settings/mod.ts";
 
 export const SETTING_PREFIX = "setting/";
 /** Prefix of the records with the flags of the cluster's first node; see {@linkcode INHERITED_SETTINGS}. */
-export const INHERITED_PREFIX = `${SETTING_PREFIX}first-node/`;
+export const INHERITED_PREFIX = `${SETTING_PREFIX}first-node/` as const;
 /** Maximum number of values per setting, and maximum length of a value in characters. */
 export const MAX_SETTING_VALUES = 256, MAX_VALUE_CHARS = 1_024;
 
@@ -71,11 +71,15 @@ function readRecords(
 /** Stores a setting's values, as returned by {@linkcode parseValues}. An empty list removes the setting. */
 export async function writeSetting(
   records: Pick<RecordStore, "put" | "remove">,
-  { prefix = SETTING_PREFIX, name, values }: { prefix?: string; name: SettingName; values: string[] },
+  { prefix = SETTING_PREFIX, name, values }: {
+    prefix?: `setting/${string}`;
+    name: SettingName;
+    values: string[];
+  },
 ): Promise<void> {
   if (values.length === 0) return await records.remove(prefix + name);
   const value = toBinary(SettingRecordSchema, create(SettingRecordSchema, { values }));
-  await records.put(prefix + name, value, { isSecret: true });
+  await records.put(`${prefix}${name}`, value, { isSecret: true });
 }
 
 /**

@@ -4,6 +4,7 @@ import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cl
 import { fake } from "../../../tests/support/fake.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { pinnedDirectories } from "../../spec/directories.ts";
+import type { RecordKey } from "../../cluster/records/core/kinds.ts";
 import { chooseByDirectories, type DirectoryUse } from "./directory_choice.ts";
 import { DirectoryRecords, type DirectoryRecordsOptions, MAX_FORMER_USES } from "./directory_records.ts";
 
@@ -121,7 +122,9 @@ Deno.test("a first placement waits for another of its application, and learns it
     nodeId: "n1",
     records,
     locks: { take: () => Promise.resolve(answers.shift()!) },
-    recordSync: { catchUpAll: () => records.put(remote.list("")[0].key, remote.list("")[0].value!) },
+    recordSync: {
+      catchUpAll: () => records.put(remote.list("")[0].key as RecordKey, remote.list("")[0].value!),
+    },
   }));
   {
     await using _lock = await directories.lock(db);

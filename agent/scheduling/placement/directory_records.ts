@@ -8,6 +8,7 @@ import type { Records } from "../../cluster/records/records.ts";
 import { namedNode, pinnedDirectories } from "../../spec/directories.ts";
 import { type DirectoryUse, directoryUser, isSameUser } from "./directory_choice.ts";
 import { type Locks, takeWithin } from "../../cluster/state/locks.ts";
+import type { RecordKey } from "../../cluster/records/core/kinds.ts";
 
 const PREFIX = "folder/";
 
@@ -102,8 +103,8 @@ export class DirectoryRecords {
     const user = directoryUser(request);
     const paths = pinnedDirectories(request);
     const identity = JSON.stringify(user.owner === "" ? paths : user);
-    const prefix = `${PREFIX}${createHash("sha256").update(identity).digest("hex").slice(0, 32)}@`;
-    const key = `${prefix}${node.id}`;
+    const prefix = `${PREFIX}${createHash("sha256").update(identity).digest("hex").slice(0, 32)}@` as const;
+    const key: RecordKey = `${prefix}${node.id}`;
     const value = toBinary(
       FolderRecordSchema,
       create(FolderRecordSchema, { ...user, nodeName: node.name, paths }),

@@ -8,6 +8,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import { NO_VERSION, type Records } from "../../cluster/records/records.ts";
+import type { RecordKey } from "../../cluster/records/core/kinds.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 
 const KEY_PREFIX = "backup-key/";
@@ -96,7 +97,7 @@ export class BackupRecords {
 
   /** Records that a node stores backups of a volume, and the time of its newest one if that is given. */
   async addPlace({ volume, nodeId, nodeName, newestAtMs }: BackupPlace): Promise<void> {
-    const key = `${PLACE_PREFIX}${volume}@${nodeId}`;
+    const key: RecordKey = `${PLACE_PREFIX}${volume}@${nodeId}`;
     const record = this.#records.get(key);
     if (record !== undefined && newestAtMs === undefined) return;
     const place = record
@@ -116,7 +117,7 @@ export class BackupRecords {
     { volume, nodeId }: BackupPlace,
     change: (known: BackupDamage) => BackupDamage | undefined,
   ): Promise<void> {
-    const key = `${PLACE_PREFIX}${volume}@${nodeId}`;
+    const key: RecordKey = `${PLACE_PREFIX}${volume}@${nodeId}`;
     const record = this.#records.get(key);
     if (record === undefined) return;
     const place = fromBinary(BackupPlaceSchema, record.value!);

@@ -4,6 +4,7 @@ import { isBuilt } from "../../../runtime/image/reference.ts";
 import { type ImageRecord, ImageRecordSchema } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import { parseReference, repositoryOf } from "../../../runtime/image/mod.ts";
+import type { RecordKey } from "../../cluster/records/core/kinds.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
 
@@ -107,6 +108,6 @@ export function versionName(reference: string, digest: string): string {
 /**
  * Returns the record key for an image. It contains a hash of the name, because image names can exceed the maximum length of a key.
  */
-export function imageKeyOf(reference: string): string {
+export function imageKeyOf(reference: string): RecordKey {
   return `${IMAGE_PREFIX}${createHash("sha256").update(parseReference(reference).name).digest("hex")}`;
 }

@@ -19,6 +19,7 @@ import {
   HomeRecordSchema,
 } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
+import type { RecordKey } from "../../cluster/records/core/kinds.ts";
 import { DENIED_PREFIX, type StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records } from "../../cluster/records/records.ts";
 
@@ -117,7 +118,7 @@ export class HomeNodeRecords {
     const { records } = this.#options;
     const before = this.assigned(application);
     if (before && home ? equals(HomeNodeSchema, before, home) : before === home) return;
-    const key = ASSIGNED_PREFIX + application;
+    const key: RecordKey = `${ASSIGNED_PREFIX}${application}`;
     await (home === undefined ? records.remove(key) : records.put(key, toBinary(HomeNodeSchema, home)));
   }
 
@@ -217,7 +218,7 @@ export class HomeNodeRecords {
   /** Stores the state of an application's failback, the automatic return of its services to this node. */
   async setGroups({ application, askedAtMs }: Home, groups: HomeGroup[]): Promise<void> {
     const { nodeId, records } = this.#options;
-    const key = `${FAILBACK_PREFIX}${application}@${nodeId}`;
+    const key: RecordKey = `${FAILBACK_PREFIX}${application}@${nodeId}`;
     const before = this.#decode(records.get(key), FailbackRecordSchema);
     const value = create(FailbackRecordSchema, { askedAtMs, groups });
     if (before !== undefined && equals(FailbackRecordSchema, before, value)) return;
@@ -304,7 +305,7 @@ export class HomeNodeRecords {
   ): Promise<void> {
     using _turn = await this.#writing.acquire();
     const { nodeId, records } = this.#options;
-    const key = `${PREFIX}${application}@${nodeId}`;
+    const key: RecordKey = `${PREFIX}${application}@${nodeId}`;
     const all = this.#ranked(`${application}@`);
     const own = all.find((each) => each.nodeId === nodeId);
     const value = next(own, all.filter((each) => each !== own));
@@ -328,7 +329,7 @@ export class HomeNodeRecords {
   }
 }
 
-function markKey({ home, group }: GroupOfHome): string {
+function markKey({ home, group }: GroupOfHome): RecordKey {
   return `${MOVED_PREFIX}${home.application}/${group.name}`;
 }
 

@@ -11,6 +11,7 @@ import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { hasChosenNode, nodeSetting } from "../../spec/directories.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { RecordKey } from "../../cluster/records/core/kinds.ts";
 
 const PREFIX = "read-folder/";
 /** How often the directories that workloads read are checked again, in milliseconds. */
@@ -118,7 +119,7 @@ export class ReadDirectories implements AsyncDisposable {
       // Include the placement constraints in the key. Services with different constraints run on different
       // nodes, where the same path may be an unrelated directory.
       const hash = createHash("sha256").update([path, ...request.constraints].join("\n")).digest("hex");
-      const key = `${PREFIX}${ownerOf(request)}/${hash.slice(0, 32)}`;
+      const key: RecordKey = `${PREFIX}${ownerOf(request)}/${hash.slice(0, 32)}`;
       const value = records.get(key)?.value;
       return { path, key, hasFiles: filled.includes(path), seenOn: value && new TextDecoder().decode(value) };
     });

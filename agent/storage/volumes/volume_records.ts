@@ -2,6 +2,7 @@ import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { RegisterValueSchema } from "../../../proto/gen/hypercore/v1/register_pb.ts";
 import { slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import { isVolumeName } from "../../../runtime/volumes/names.ts";
+import type { RecordKey } from "../../cluster/records/core/kinds.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { copiesOf, stagedOf } from "./core/mirroring.ts";
@@ -13,7 +14,7 @@ const PREFIX = "volume/";
 const ID = /^[0-9a-f]{16}$/;
 
 /** Returns the key of the record that publishes a volume's state. */
-export function volumeKeyOf(id: string): string {
+export function volumeKeyOf(id: string): RecordKey {
   return `${PREFIX}${id}`;
 }
 

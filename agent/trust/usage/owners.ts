@@ -1,4 +1,5 @@
 import type { Records } from "../../cluster/records/records.ts";
+import type { RecordKey } from "../../cluster/records/core/kinds.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import { RETENTION_MS } from "./record.ts";
 
@@ -43,6 +44,6 @@ export class NameOwners {
 }
 
 /** A key cannot contain `*`, and a name cannot contain `+`. */
-function keyOf(pattern: string): string {
-  return PREFIX + pattern.replace("*", "+");
+function keyOf(pattern: string): RecordKey {
+  return `${PREFIX}${pattern.replace("*", "+")}`;
 }

@@ -34,6 +34,7 @@ import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../support/fake.ts";
 import type { Sample } from "./samples.ts";
 import { HomeNodeRecords } from "../../../agent/storage/volumes/home_node_records.ts";
+import type { RecordKey } from "../../../agent/cluster/records/core/kinds.ts";
 
 /** A record file in memory, to which an append costs only its own size. */
 export class PieceDisk implements RecordDisk {
@@ -175,7 +176,7 @@ export class StoreMember {
   /** Writes records; one without a value is written and removed. */
   async write(samples: readonly Sample[]): Promise<void> {
     await Promise.all(samples.map(async ({ key, value, isSecret }) => {
-      await this.records.put(key, value ?? new Uint8Array(), { isSecret });
+      await this.records.put(key as RecordKey, value ?? new Uint8Array(), { isSecret });
       if (value === undefined) await this.records.remove(key);
     }));
   }

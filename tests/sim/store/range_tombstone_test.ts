@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
 import { PieceDisk, StoreMember } from "./member.ts";
 import { applicationOf, fileOf } from "./scenario.ts";
+import type { RecordKey } from "../../../agent/cluster/records/core/kinds.ts";
 import { MAX_VALUE_BYTES } from "../../../agent/cluster/records/core/limits.ts";
 import { QUOTAS } from "../../../agent/cluster/records/core/quotas.ts";
 import { storeLimits } from "../../../agent/operations/check/store_limits.ts";
@@ -176,7 +177,7 @@ Deno.test("rule 8: the tags of removed applications are limited, and displace no
   const member = await StoreMember.open({ nowMs: () => nowMs++ }), { records } = member;
   await member.deploy(site("shop", 1));
   const keys = Array.from({ length: MAX_APPLICATIONS + 1 }, (_, i) => `app-images/removed-${i}`);
-  await Promise.all(keys.map((key) => records.put(key, new Uint8Array())));
+  await Promise.all(keys.map((key) => records.put(key as RecordKey, new Uint8Array())));
   await member.deploy(site("blog", 1));
   assert.deepEqual(["app-images/shop", ...keys].filter((key) => records.get(key) === undefined), [keys[0]]);
 });

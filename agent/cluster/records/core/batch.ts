@@ -1,8 +1,8 @@
+import { rulesOf } from "./kinds.ts";
 import { RangeTombstone } from "./range_tombstone.ts";
 import { MAX_COUNTER_STEP, MERGE_FACTOR } from "./limits.ts";
 import {
   type Amount,
-  kindOf,
   levelOf,
   overflowOf,
   type Quota,
@@ -20,22 +20,6 @@ import {
   sizeOf,
 } from "./record.ts";
 import { addUsage, type LostRecord, type RecordTable, type TableEntry } from "./table.ts";
-
-/**
- * Kinds of records that can be written even if their quota is full, so that a node can always be revoked, a
- * rollout can finish, and tombstones can be compacted.
- */
-const ALWAYS_WRITTEN = new Set(["denied", "app-rollout", "eviction"]);
-/**
- * Kinds of records that can be overwritten even if their quota is full, because removals, failovers and
- * certificate renewals depend on it.
- */
-const ALWAYS_REPLACED = new Set(["app", "app-revision", "app-images", "volume", "domain-certificate"]);
-/**
- * Kinds of records whose overwritten or dropped revisions are not kept in the history of lost revisions.
- * Agents write these kinds automatically, and they would displace the revisions that users wrote.
- */
-const WITHOUT_HISTORY = new Set(["request", "left", "eviction"]);
 
 export type MergeOutcome = { kind: "taken" } | { kind: "known" } | { kind: "refused"; reason: string };
 
@@ -95,9 +79,9 @@ export class Batch {
    * undefined if it does, and otherwise an error message with the remedy.
    */
   refusal(key: string, bytes: number, { isRestored = false } = {}): string | undefined {
-    const kind = kindOf(key);
+    const { whenFull } = rulesOf(key);
     const exists = this.get(key)?.value !== undefined;
-    if (isRestored || ALWAYS_WRITTEN.has(kind) || (exists && ALWAYS_REPLACED.has(kind))) {
+    if (isRestored || whenFull === "written" || (exists && whenFull === "replaced")) {
       return this.#mergeRefusal(key, bytes);
     }
     return overflowOf(levelOf(quotaOf(key), this.#usage), this.#growth(key, bytes));
@@ -175,10 +159,10 @@ export class Batch {
 
   /**
    * Keeps a version of a record that has lost a conflict or was dropped in the history of such versions,
-   * unless the record's kind is in {@linkcode WITHOUT_HISTORY}.
+   * if the record's kind keeps one.
    */
   #lose(lost: LostRecord): void {
-    if (!WITHOUT_HISTORY.has(kindOf(lost.record.key))) this.entries.push({ kind: "lost", lost });
+    if (rulesOf(lost.record.key).keepsHistory) this.entries.push({ kind: "lost", lost });
   }
 
   #set(record: SignedRecord): void {

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { Batch } from "./batch.ts";
+import { prefixesWhere } from "./kinds.ts";
 import {
   MAX_ANCESTORS,
   MAX_COUNTER_STEP,
@@ -103,7 +104,11 @@ Deno.test("rule 8: the number of records is limited; those of other members may 
 Deno.test("rule 8: the size of each quota is limited; records of other members may exceed it", () => {
   const value = new Uint8Array(MAX_VALUE_BYTES);
   const keyOf = (quota: keyof typeof QUOTAS, name: string | number) =>
-    `${QUOTAS[quota].kinds.at(-1) ?? "other"}/${name}`;
+    `${
+      prefixesWhere((rules) => rules.quota === quota && rules.whenFull !== "written").find((each) =>
+        each.endsWith("/")
+      )
+    }${name}`;
   for (const quota of QUOTA_NAMES) {
     const { table: own, merge } = table(),
       { bytes } = QUOTAS[quota].limit,

@@ -1,4 +1,4 @@
-import { kindOf } from "./quotas.ts";
+import { kindOf } from "./kinds.ts";
 
 /** The entries whose keys have the same first segment, such as "secret". */
 interface Group<T> {

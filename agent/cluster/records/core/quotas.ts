@@ -1,3 +1,5 @@
+import { rulesOf } from "./kinds.ts";
+
 const MIB = 1 << 20;
 
 /** Number of records, including tombstones, and the size of their keys and values. */
@@ -12,8 +14,6 @@ export interface Usage extends Amount {
 }
 
 interface QuotaDefinition {
-  /** The kinds of records (first segments of their keys) that count toward the quota. */
-  kinds: readonly string[];
   limit: Amount;
   /** Name for the quota's records in error messages, such as "secrets". */
   what: string;
@@ -22,77 +22,52 @@ interface QuotaDefinition {
 }
 
 /**
- * Groups of records with separate limits, so that no group can use up the space of another.
+ * Groups of records with separate limits, so that no group can use up the space of another. kinds.ts assigns the records.
  * tests/sim/store/store_test.ts checks that the maximum number of objects of each feature fits.
  */
 export const QUOTAS = {
   members: {
-    kinds: ["member", "denied", "left", "subnet", "tunnel", "proxy", "node-addresses", "join-token"],
     limit: { size: 196_608, bytes: 32 * MIB },
     what: "members and join tokens",
     remedy: "remove the nodes that are gone and the join tokens that are used up",
   },
   secrets: {
-    kinds: ["secret"],
     limit: { size: 65_536, bytes: 32 * MIB },
     what: "secrets",
     remedy: 'remove large or unused ones with "hypercore secret remove"',
   },
   certificates: {
-    kinds: ["domain-certificate", "certificate-order", "certificate-request", "acme-account"],
     limit: { size: 65_536, bytes: 32 * MIB },
     what: "certificates",
     remedy:
       "use fewer domains, or a wildcard; the certificate of an unused domain is removed when it expires",
   },
   applications: {
-    kinds: [
-      "app",
-      "app-rollout",
-      "app-images",
-      "app-hostnames",
-      "app-folders",
-      "app-home",
-      "folder",
-      "failback",
-      "home",
-      "moved-away",
-      "name-owner",
-      "port-access",
-      "read-folder",
-      "scope-purge",
-    ],
     limit: { size: 131_072, bytes: 32 * MIB },
     what: "applications",
     remedy: "remove unused applications",
   },
   revisions: {
-    kinds: ["app-revision"],
     limit: { size: 65_536, bytes: 64 * MIB },
     what: "revisions of applications",
     remedy: "remove unused applications, or move large variables into secrets",
   },
   contents: {
-    kinds: ["content"],
     limit: { size: 65_536, bytes: 64 * MIB },
     what: "files of applications",
     remedy: "remove unused applications, or move large files into images or volumes",
   },
   volumes: {
-    kinds: ["volume", "backup", "backup-key"],
     limit: { size: 131_072, bytes: 32 * MIB },
     what: "volumes and backups",
     remedy: "remove unused volumes and their backups",
   },
   requests: {
-    kinds: ["request"],
     limit: { size: 65_536, bytes: 64 * MIB },
     what: "stored requests of workloads",
     remedy: "stop unused workloads, or run them as services of applications",
   },
-  /** The quota for all kinds of records that no other quota lists. */
   general: {
-    kinds: [],
     limit: { size: 65_536, bytes: 32 * MIB },
     what: "tokens, schedules, image names and settings",
     remedy: "remove expired tokens and unused schedules",
@@ -103,17 +78,8 @@ export type Quota = keyof typeof QUOTAS;
 
 export const QUOTA_NAMES = Object.keys(QUOTAS) as Quota[];
 
-const BY_KIND = new Map<string, Quota>(
-  QUOTA_NAMES.flatMap((quota) => QUOTAS[quota].kinds.map((kind) => [kind, quota] as const)),
-);
-
-/** Returns the first part of a record's key, such as "secret". */
-export function kindOf(key: string): string {
-  return key.slice(0, key.indexOf("/"));
-}
-
 export function quotaOf(key: string): Quota {
-  return BY_KIND.get(kindOf(key)) ?? "general";
+  return rulesOf(key).quota;
 }
 
 /**

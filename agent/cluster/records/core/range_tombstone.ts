@@ -1,7 +1,7 @@
 import { Buffer } from "node:buffer";
 import { hash } from "node:crypto";
+import { kindOf } from "./kinds.ts";
 import { MAX_ANCESTORS } from "./limits.ts";
-import { kindOf } from "./quotas.ts";
 import { ancestorsOf, isMemberKey, shortened, type SignedRecord } from "./record.ts";
 
 /**

@@ -1,63 +1,6 @@
-import { kindOf } from "./quotas.ts";
+import { rulesOf, type Treatment } from "./kinds.ts";
 import { DENIED_PREFIX, MEMBER_PREFIX, REQUEST_PREFIX, type SignedRecord } from "./record.ts";
 import type { RecordTable } from "./table.ts";
-
-/**
- * What happens to a record when its writer is revoked. `suspended`: the record is quarantined until an
- * operator confirms it. `listed`: the record stays in force, and an operator is asked to confirm it. `kept`:
- * the record stays in force without confirmation.
- */
-export type Treatment = "suspended" | "listed" | "kept";
-
-/**
- * What happens to each kind of record when its writer is revoked; docs/trust.md has the
- * reasons. Kinds that are not listed are quarantined, including API tokens, image names and schedules.
- */
-const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
-  // Records of these kinds stay in force if their writer is revoked. Running workloads need them to restart
-  // or fail over, and clients need them to reach workloads and the API.
-  ...[
-    "app",
-    "app-revision",
-    "content",
-    "secret",
-    "registry",
-    "domain-certificate",
-    "acme-account",
-    "certificate",
-    "pool/subnets",
-  ]
-    .map((kind) => [kind, "listed"] as const),
-  // Records of these kinds stay in force if their writer is revoked, without an operator's confirmation.
-  // Agents write them automatically, to describe things that already exist.
-  ...["member", "denied", "volume", "backup", "backup-key", "folder", "app-rollout", "schedule-run"]
-    .map((kind) => [kind, "kept"] as const),
-  ...[
-    "alert",
-    "app-folders",
-    "app-home",
-    "app-hostnames",
-    "webhook/problem",
-    "certificate-order",
-    "certificate-request",
-    "eviction",
-    "failback",
-    "home",
-    "left",
-    "moved-away",
-    "name-owner",
-    "offsite/progress",
-    "offsite/recovery",
-    "port-access",
-    "proxy",
-    "node-addresses",
-    "read-folder",
-    "scope-purge",
-    "subnet",
-    "tunnel",
-  ]
-    .map((kind) => [kind, "kept"] as const),
-]);
 
 /**
  * Decides whose records this node accepts, and which records are quarantined because a revoked node wrote
@@ -94,7 +37,7 @@ export class Writers {
 
   /** Returns what happens to a record if the node that signed it is revoked. */
   treatmentOf({ key, version: { writer } }: SignedRecord): Treatment {
-    if (!key.startsWith(REQUEST_PREFIX)) return treatmentOfKind(key);
+    if (!key.startsWith(REQUEST_PREFIX)) return rulesOf(key).atRevocation;
     // This record is a stored spawn request, and its key names the workload's node. If the record's signer is
     // revoked, the record stays in force only if the signer is that node, or if that node is revoked too.
     // Otherwise the record is quarantined, because a node has no legitimate reason to write another node's
@@ -119,7 +62,7 @@ export class Writers {
   }
 
   isQuarantined(record: SignedRecord): boolean {
-    return treatmentOfKind(record.key) === "suspended" && this.unconfirmedWriter(record) !== undefined;
+    return rulesOf(record.key).atRevocation === "suspended" && this.unconfirmedWriter(record) !== undefined;
   }
 
   /**
@@ -136,8 +79,4 @@ export class Writers {
     const quarantined = Iterator.from(this.#table.records).filter((record) => this.isQuarantined(record));
     return new Set(quarantined.map(({ key }) => key));
   }
-}
-
-function treatmentOfKind(key: string): Treatment {
-  return TREATMENTS.get(kindOf(key)) ?? TREATMENTS.get(key) ?? "suspended";
 }

@@ -1,5 +1,6 @@
 import { create, equals, fromBinary, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
 import { type PortAccess, PortAccessSchema } from "../../../../proto/gen/hypercore/v1/port_access_pb.ts";
+import type { RecordKey } from "../../../cluster/records/core/kinds.ts";
 import type { StoredRecord } from "../../../cluster/records/core/record.ts";
 import type { Records } from "../../../cluster/records/records.ts";
 import { type HostPorts, hostPortsText, parseHostPorts } from "../../../spec/ports.ts";
@@ -46,6 +47,6 @@ export class PortAccessRecords {
   }
 }
 
-function keyOf({ protocol, hostPort, count, hostAddress }: HostPorts): string {
+function keyOf({ protocol, hostPort, count, hostAddress }: HostPorts): RecordKey {
   return `${PORT_ACCESS_PREFIX}${protocol}/${hostPort}+${count}${hostAddress ? `@${hostAddress}` : ""}`;
 }
