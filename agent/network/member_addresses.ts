@@ -109,8 +109,7 @@ export class MemberAddresses implements AsyncDisposable {
   }
 
   #parse(record: StoredRecord): ParsedAddresses {
-    if (!this.#parsed.has(record)) this.#parsed.set(record, parseAddresses(addressesIn(record)));
-    return this.#parsed.get(record)!;
+    return this.#parsed.getOrInsertComputed(record, () => parseAddresses(addressesIn(record)));
   }
 }
 

@@ -204,8 +204,7 @@ export class DiskWatch implements AsyncDisposable {
       // On the first poll after the agent's start, record each workload's change counter (`version`). This
       // keeps workloads that had already exited from counting as changed, so their disk usage is not measured
       // unless they run again.
-      if (!this.#measured.has(id)) this.#measured.set(id, this.#watched === undefined ? { version } : {});
-      const measured = this.#measured.get(id)!;
+      const measured = this.#measured.getOrInsert(id, this.#watched === undefined ? { version } : {});
       activity.set(
         id,
         record.outcome === undefined || measured.pending !== undefined || measured.version !== version,

@@ -22,8 +22,7 @@ export class FreeMemory {
       this.#used.clear();
       this.#sinceMs = this.steadyMs();
     }
-    if (!this.#used.has(id)) this.#used.set(id, this.gauge.usedBy(id));
-    return this.#used.get(id)!;
+    return this.#used.getOrInsertComputed(id, () => this.gauge.usedBy(id));
   }
 
   /** Returns the memory that each of these workloads uses, in MiB by workload id; see {@linkcode usedBy}. */

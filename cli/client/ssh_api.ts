@@ -37,8 +37,7 @@ const connections = new WeakMap<Io, Promise<Http2Api>>();
 
 /** Connects to the agent of a machine through ssh, see docs/reference/api.md. Throws ConnectError, or {@linkcode CommandError} if interrupted. */
 export function openSshApi(destination: SshDestination, options: SshApiOptions): Promise<Http2Api> {
-  if (!connections.has(options.io)) connections.set(options.io, connect(destination, options));
-  return connections.get(options.io)!;
+  return connections.getOrInsertComputed(options.io, () => connect(destination, options));
 }
 
 async function connect(destination: SshDestination, options: SshApiOptions): Promise<Http2Api> {

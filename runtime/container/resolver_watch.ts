@@ -1,6 +1,6 @@
 import { reasonOf } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
-import { nextTick } from "../lib/ticks.ts";
+import { repeat } from "../lib/repeat.ts";
 import { type HostResolvers, readHostResolvers } from "../oci/resolv_conf.ts";
 import type { EngineContext } from "./context.ts";
 import type { EngineRecord } from "./record.ts";
@@ -23,19 +23,17 @@ export function watchResolvers(
   const run = async () => {
     let applied = "";
     let problem = "";
-    while (await nextTick(POLL_MS, closing.signal)) {
-      try {
-        const host = await readHostResolvers();
-        const current = JSON.stringify(host);
-        if (current !== applied) await renew(host, closing.signal);
-        [applied, problem] = [current, ""];
-      } catch (error) {
-        if (closing.signal.aborted) return;
-        const reason = reasonOf(error);
-        if (reason !== problem) log.warn("cannot update the resolv.conf of workloads", { reason });
-        problem = reason;
-      }
-    }
+    const onError = (error: unknown) => {
+      const reason = reasonOf(error);
+      if (reason !== problem) log.warn("cannot update the resolv.conf of workloads", { reason });
+      problem = reason;
+    };
+    await repeat(async () => {
+      const host = await readHostResolvers();
+      const current = JSON.stringify(host);
+      if (current !== applied) await renew(host, closing.signal);
+      [applied, problem] = [current, ""];
+    }, { everyMs: POLL_MS, isAligned: true, waitsFirst: true, onError, signal: closing.signal });
   };
   const running = run();
   return {

@@ -120,8 +120,10 @@ export class TlsByName {
     try {
       const pair = this.#options.select(serverName);
       const { cert, key } = pair;
-      if (!contexts.has(pair)) contexts.set(pair, nodeModule("node:tls").createSecureContext({ cert, key }));
-      return contexts.get(pair)!;
+      return contexts.getOrInsertComputed(
+        pair,
+        () => nodeModule("node:tls").createSecureContext({ cert, key }),
+      );
     } catch (cause) {
       await writeAll(this.#tcp, UNRECOGNIZED_NAME);
       throw new Deno.errors.InvalidData(reasonOf(cause), { cause });

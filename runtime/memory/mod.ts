@@ -19,7 +19,7 @@ import { reasonOf } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { BACKUP_CGROUP, CGROUP_ROOT } from "../lib/mounts.ts";
-import { nextTick } from "../lib/ticks.ts";
+import { repeat } from "../lib/repeat.ts";
 import { type CgroupMemory, MemoryCgroup } from "./cgroup.ts";
 import { otherProgramsBytes } from "./other_programs.ts";
 
@@ -175,13 +175,12 @@ export class NodeMemory implements MemoryGauge {
       }
       lastReason = reason;
     };
-    const running = (async () => {
-      do {
-        await this.adjustLimit().catch(warn);
-        await this.endThrashing(closing.signal).catch((error) => closing.signal.aborted || warn(error));
-      } while (await nextTick(INTERVAL_MS, closing.signal));
-      await this.#setLimit(Infinity).catch(warn);
-    })();
+    const { signal } = closing;
+    const running = repeat(async () => {
+      await this.adjustLimit().catch(warn);
+      await this.endThrashing(signal);
+    }, { everyMs: INTERVAL_MS, isAligned: true, onError: warn, signal })
+      .then(() => this.#setLimit(Infinity)).catch(warn);
     return {
       [Symbol.asyncDispose]() {
         closing.abort();

@@ -3,6 +3,7 @@ import { AbortScope, untilAborted } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { cannot, reasonOf } from "../lib/errors.ts";
 import { readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
+import { JsonFile } from "../lib/json_file.ts";
 import { Semaphore } from "../lib/locks.ts";
 import { BACK_END_SOCKET, RECONNECTING_CLIENT } from "./back_end.ts";
 import { checkedId, type CopyContext, run } from "./context.ts";
@@ -41,10 +42,11 @@ const SLOW_PATH_REFUSALS = [{ iotype: "discard" }, { iotype: "write-zeroes" }];
  * A request to punch a hole arrives as `write-zeroes`, and is rejected only for the first sector. {@linkcode
  * FrontEnd.refuseDiscards} sends such a request to make the kernel stop discarding.
  */
-const FAST_PATH_REFUSALS = [{ iotype: "discard" }, { iotype: "flush" }, {
-  iotype: "write-zeroes",
-  sector: 0,
-}];
+const FAST_PATH_REFUSALS = [
+  { iotype: "discard" },
+  { iotype: "flush" },
+  { iotype: "write-zeroes", sector: 0 },
+];
 /**
  * Number of requests that QEMU's NBD client sends at a time. QEMU 10 answers a FUSE request only after all
  * later requests, so this limit bounds the delay.
@@ -159,8 +161,11 @@ export class FrontEnd {
    * until it has finished starting.
    */
   async mode(): Promise<FrontMode | undefined> {
-    const text = await readIfExists(`${this.daemon.dir}/mode.json`);
-    return text === undefined ? undefined : JSON.parse(text);
+    return await this.#modeFile.read();
+  }
+
+  get #modeFile(): JsonFile<FrontMode> {
+    return new JsonFile(`${this.daemon.dir}/mode.json`, { onDamage: "throw", isVolatile: true });
   }
 
   /**
@@ -408,7 +413,7 @@ export class FrontEnd {
   }
 
   #setMode(mode: FrontMode): Promise<void> {
-    return writeAtomically(`${this.daemon.dir}/mode.json`, JSON.stringify(mode), { isVolatile: true });
+    return this.#modeFile.write(mode);
   }
 
   #bitmapRecord(peerId: string): string {

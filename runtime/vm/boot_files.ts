@@ -1,7 +1,8 @@
 import { createHash } from "node:crypto";
 import { statSync } from "node:fs";
 import { dirname } from "node:path";
-import { directories, makeDirectory, readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
+import { directories, makeDirectory, removeAll, writeAtomically } from "../lib/files.ts";
+import { JsonFile } from "../lib/json_file.ts";
 import { buildInitramfs, GUEST_TEXTS } from "./initramfs.ts";
 import { type FindProgram, readKernel } from "./kernel.ts";
 import { writeModulesDisk } from "./modules_disk.ts";
@@ -42,7 +43,7 @@ export async function ensureBootFiles(
   { dir, find, isPrivileged }: { dir: string; find: FindProgram; isPrivileged?: boolean },
 ): Promise<BootFiles> {
   const own = `${dir}/${hash(source)}`;
-  const known = await readManifest(own);
+  const known = await manifestIn(own).read();
   const isCurrent = known !== undefined && known.fingerprint === fingerprint(known.sources);
   const manifest = isCurrent ? known : await build(source, { own, find });
   const { release } = manifest;
@@ -51,7 +52,7 @@ export async function ensureBootFiles(
   const modules = `${own}/modules`;
   if (!manifest.hasModules) {
     await writeModulesDisk(modules, { source, release, find });
-    await writeManifest(own, { ...manifest, hasModules: true });
+    await manifestIn(own).write({ ...manifest, hasModules: true });
   }
   return { ...files, modules };
 }
@@ -66,25 +67,20 @@ async function build(source: string, { own, find }: { own: string; find: FindPro
   await writeAtomically(`${own}/initramfs`, initramfs.archive, { mode: 0o444 });
   const sources = [source, ...initramfs.sources];
   const manifest: Manifest = { release, sources, fingerprint: fingerprint(sources) };
-  await writeManifest(own, manifest);
+  await manifestIn(own).write(manifest);
   return manifest;
 }
 
 /** Removes the boot files of kernels that no longer exist. */
 async function removeOrphans(dir: string): Promise<void> {
   for (const name of await directories(dir)) {
-    const manifest = await readManifest(`${dir}/${name}`);
+    const manifest = await manifestIn(`${dir}/${name}`).read();
     if (manifest && fileIdentity(manifest.sources[0]) === undefined) await removeAll(`${dir}/${name}`);
   }
 }
 
-async function readManifest(dir: string): Promise<Manifest | undefined> {
-  const text = await readIfExists(`${dir}/manifest.json`);
-  return text === undefined ? undefined : JSON.parse(text);
-}
-
-function writeManifest(dir: string, manifest: Manifest): Promise<void> {
-  return writeAtomically(`${dir}/manifest.json`, JSON.stringify(manifest));
+function manifestIn(dir: string): JsonFile<Manifest> {
+  return new JsonFile(`${dir}/manifest.json`, { onDamage: "throw" });
 }
 
 function fingerprint(sources: readonly string[]): string {

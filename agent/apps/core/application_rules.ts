@@ -23,8 +23,7 @@ export function applicationRules(
   const sharedRulesOf = (template: VmSpawnRequest) => {
     const rules = rulesOf(template, onInvalid);
     const text = JSON.stringify(rules);
-    if (!byText.has(text)) byText.set(text, rules);
-    return byText.get(text);
+    return byText.getOrInsert(text, rules);
   };
   return {
     revisions: revisions.map(({ services }) => {

@@ -74,8 +74,7 @@ export class OtherUsers {
     this.#uses = [...deployed, ...recorded, ...workloads, ...scheduled];
     for (const use of this.#uses) {
       for (const volume of use.volumes) {
-        if (!this.#byVolume.has(volume)) this.#byVolume.set(volume, []);
-        this.#byVolume.get(volume)!.push(use);
+        this.#byVolume.getOrInsert(volume, []).push(use);
       }
     }
   }

@@ -31,8 +31,7 @@ export function encodeCompact(revision: AppRevision): Uint8Array {
   const bare = clone(AppRevisionSchema, { ...revision, services: revision.services.map(withoutRepeats) });
   const positions = new Map<string, number>();
   const positionOf = (variable: string): number => {
-    if (!positions.has(variable)) positions.set(variable, positions.size);
-    return positions.get(variable)!;
+    return positions.getOrInsert(variable, positions.size);
   };
   const environments = templatesOf(bare).map(({ env }) => ({ indexes: env.splice(0).map(positionOf) }));
   const compact = create(CompactRevisionSchema, {

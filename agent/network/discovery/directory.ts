@@ -115,8 +115,7 @@ export class Directory {
     for (const [index, [{ zone, member }]] of groups.entries()) {
       for (const target of zone.targets(member)) {
         const key = `${target.address} ${target.container}`;
-        if (!shared.has(key)) shared.set(key, { target, indexes: [] });
-        shared.get(key)!.indexes.push(index);
+        shared.getOrInsert(key, { target, indexes: [] }).indexes.push(index);
       }
     }
     const sorted = [...shared.keys()].sort().map((key) => shared.get(key)!);

@@ -1,4 +1,4 @@
-import { readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
+import { JsonFile } from "../../../runtime/lib/json_file.ts";
 import { Directory } from "./directory.ts";
 
 /**
@@ -6,11 +6,15 @@ import { Directory } from "./directory.ts";
  * containers, the file does not survive a reboot.
  */
 export class DirectoryFile {
-  readonly #path: string;
+  readonly #file: JsonFile<Directory["state"]>;
   #written?: string;
 
   constructor(stateDir: string) {
-    this.#path = `${stateDir}/private-networks.json`;
+    this.#file = new JsonFile<Directory["state"]>(`${stateDir}/private-networks.json`, {
+      onDamage: () => undefined,
+      check: (state) => new Directory(state),
+      isVolatile: true,
+    });
   }
 
   /**
@@ -18,13 +22,7 @@ export class DirectoryFile {
    * file is missing or damaged.
    */
   async read(): Promise<Directory> {
-    const text = await readIfExists(this.#path);
-    try {
-      return new Directory(text === undefined ? undefined : JSON.parse(text));
-    } catch (error) {
-      if (!(error instanceof SyntaxError || error instanceof TypeError)) throw error;
-      return new Directory();
-    }
+    return new Directory(await this.#file.read());
   }
 
   /**
@@ -33,7 +31,7 @@ export class DirectoryFile {
    */
   async write({ state }: Directory): Promise<void> {
     const text = JSON.stringify(state);
-    if (text !== this.#written) await writeAtomically(this.#path, text, { isVolatile: true });
+    if (text !== this.#written) await this.#file.write(state);
     this.#written = text;
   }
 }

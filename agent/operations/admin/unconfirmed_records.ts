@@ -105,8 +105,7 @@ export class UnconfirmedRecords {
       const { subject, name, detail } = subjectOf(record, this.#options);
       const key = `${nodeId} ${subject}`;
       const item = { node: nodeId, subject, name, detail, suspended: records.writers.isQuarantined(record) };
-      if (!found.has(key)) found.set(key, { nodeId, item, records: [] });
-      found.get(key)!.records.push(record);
+      found.getOrInsert(key, { nodeId, item, records: [] }).records.push(record);
     }
     const writers = new Set(Array.from(found.values(), ({ nodeId }) => nodeId));
     const byName = Map.groupBy(enrolled.everyone.filter(({ id }) => writers.has(id)), ({ name }) => name);

@@ -11,7 +11,8 @@ import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { AppStore } from "../../apps/store/app_store.ts";
 import type { AppInventory } from "../../apps/inventory/mod.ts";
 import { MAX_BACKUP_VOLUMES } from "../../spec/backup_plan.ts";
@@ -199,22 +200,18 @@ export class Coordinator implements AsyncDisposable {
   async #poll(): Promise<void> {
     const { offsiteRecords, recordSync, scheduleClock, log } = this.#options;
     const { signal } = this.#closing;
-    while (!signal.aborted) {
-      let pauseMs = POLL_MS;
-      try {
-        const settings = offsiteRecords.settings();
-        if (
-          settings !== undefined && this.#isResponsible && !recordSync.isBehind && !this.#lock.isBusy("") &&
-          isDue(settings, { progress: offsiteRecords.progress(settings.target), nowMs: scheduleClock() })
-        ) await (await this.#tryOnce(signal)).saved;
-      } catch (error) {
-        if (!signal.aborted) log.warn("cannot make an offsite backup", { reason: reasonOf(error) });
-        // Pause before the next attempt. The regular backoff applies only once a failure has been stored, and
-        // storing it may have failed too.
-        pauseMs = BACKUP_RETRY_MS;
-      }
-      await sleep(pauseMs, signal).catch(() => {}); // Ignore the error with which the sleep is aborted when the agent stops.
-    }
+    await repeat(async () => {
+      const settings = offsiteRecords.settings();
+      if (
+        settings !== undefined && this.#isResponsible && !recordSync.isBehind && !this.#lock.isBusy("") &&
+        isDue(settings, { progress: offsiteRecords.progress(settings.target), nowMs: scheduleClock() })
+      ) await (await this.#tryOnce(signal)).saved;
+    }, {
+      // The regular backoff applies only once a failure has been stored, and storing it may have failed too.
+      everyMs: ({ hasFailed }) => hasFailed ? BACKUP_RETRY_MS : POLL_MS,
+      onError: onFailure(log).warn("cannot make an offsite backup"),
+      signal,
+    });
   }
 
   async #attempt(

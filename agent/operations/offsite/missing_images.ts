@@ -62,8 +62,7 @@ export class MissingImages {
     const digest = request.imageDigest || parseReference(imageRef).digest;
     if (digest === undefined) return request;
     const key = `${imageRef} ${digest}`;
-    if (!this.#lookups.has(key)) this.#lookups.set(key, this.#lookUp(imageRef, digest));
-    const currentDigest = await this.#lookups.get(key);
+    const currentDigest = await this.#lookups.getOrInsertComputed(key, () => this.#lookUp(imageRef, digest));
     if (currentDigest === undefined) return request;
     const isReplaced = currentDigest !== "" && this.#options.decision === ImageDecision.CURRENT;
     const image = create(MissingImageSchema, { workload, imageRef, digest, currentDigest, isReplaced });

@@ -44,8 +44,7 @@ export interface LoadedVersion extends Pick<SavedImage, "digest" | "names"> {
 export function loadedVersions({ core, apps, schedules, imageRecords }: SavedImagesOptions): LoadedVersion[] {
   const versions = new Map<string, LoadedVersion>();
   const versionOf = (digest: string, reference: string) => {
-    if (!versions.has(digest)) versions.set(digest, { digest, reference, names: [], isNeeded: false });
-    return versions.get(digest)!;
+    return versions.getOrInsert(digest, { digest, reference, names: [], isNeeded: false });
   };
   // Leave quarantined image names out of the backup. A revoked node has set them, and restoring the backup
   // would make them valid without an operator's review.

@@ -51,8 +51,7 @@ export class Zone {
         // application's service.
         const last = name.slice(name.lastIndexOf(".") + 1);
         if (last !== name && last !== member.application && applications.has(last)) continue;
-        if (!this.#byName.has(name)) this.#byName.set(name, []);
-        this.#byName.get(name)!.push(member);
+        this.#byName.getOrInsert(name, []).push(member);
       }
     }
   }
@@ -113,8 +112,7 @@ export class Zone {
    */
   targets(caller: Caller): readonly DnatTarget[] {
     const key = `${caller.application} ${caller.revision} ${caller.role}`;
-    if (!this.#targets.has(key)) this.#targets.set(key, this.#findTargets(caller));
-    return this.#targets.get(key)!;
+    return this.#targets.getOrInsertComputed(key, () => this.#findTargets(caller));
   }
 
   #findTargets(caller: Caller): DnatTarget[] {

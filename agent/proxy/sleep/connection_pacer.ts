@@ -34,8 +34,8 @@ export class ConnectionPacer {
     { port, signal }: { port: number; signal: AbortSignal },
     dial: (signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
-    if (!this.#handshakes.has(port)) this.#handshakes.set(port, new Semaphore(MAX_HANDSHAKES));
-    using _turn = await this.#handshakes.get(port)!.acquire(signal);
+    using _turn = await this.#handshakes.getOrInsertComputed(port, () => new Semaphore(MAX_HANDSHAKES))
+      .acquire(signal);
     for (let timeoutMs = FIRST_HANDSHAKE_MS;; timeoutMs *= 2) {
       using attempt = new AbortScope([signal], { timeoutMs });
       try {

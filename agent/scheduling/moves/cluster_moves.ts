@@ -447,8 +447,8 @@ export class ClusterMoves {
         if (workload.health === "unhealthy" && !isServing(workload)) {
           return `${name}: ${workload.healthReason}`;
         }
-        if (!firstRestarts.has(id)) firstRestarts.set(id, workload.restarts);
-        const isCrashing = workload.restarts - firstRestarts.get(id)! >= MAX_GROUP_RESTARTS;
+        const isCrashing =
+          workload.restarts - firstRestarts.getOrInsert(id, workload.restarts) >= MAX_GROUP_RESTARTS;
         if (workload.status === "failed" || isCrashing) return `${name}: ${endOf(workload)}`;
         const run = `${id}/${workload.generation}`;
         if (isServing(workload) && !seenMs.has(run)) seenMs.set(run, performance.now());

@@ -1,5 +1,5 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
+import { JsonFile } from "../../../runtime/lib/json_file.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { recentShutdowns, shutsDownTooOften } from "./core/failback.ts";
 
@@ -22,12 +22,12 @@ interface Stored {
  * support from other nodes. If the file is lost, the groups wait before failing back, as after a failure.
  */
 export class PlannedShutdowns {
-  readonly #path: string;
+  readonly #file: JsonFile<Stored>;
   readonly #log: Log;
   #timesMs: number[] = [];
 
   constructor({ dataDir, log }: { dataDir: string; log: Log }) {
-    this.#path = `${dataDir}/${FILE}`;
+    this.#file = new JsonFile(`${dataDir}/${FILE}`, { onDamage: "throw" });
     this.#log = log;
   }
 
@@ -37,11 +37,9 @@ export class PlannedShutdowns {
    */
   async take(): Promise<string[]> {
     try {
-      const text = await readIfExists(this.#path);
-      if (text === undefined) return [];
-      const { timesMs, groups }: Stored = JSON.parse(text);
+      const { timesMs, groups } = await this.#file.read() ?? { timesMs: [], groups: [] };
       this.#timesMs = [...timesMs];
-      if (groups.length > 0) await this.#write({ timesMs, groups: [] });
+      if (groups.length > 0) await this.#file.write({ timesMs, groups: [] });
       return [...groups];
     } catch (error) {
       this.#log.warn("cannot tell whether the last shutdown was planned", { reason: reasonOf(error) });
@@ -59,12 +57,8 @@ export class PlannedShutdowns {
     if (isFlapping) {
       this.#log.warn("this machine shuts down often, so its services will wait before they fail back");
     }
-    await this.#write({ timesMs, groups: isFlapping ? [] : groups }).catch(
+    await this.#file.write({ timesMs, groups: isFlapping ? [] : groups }).catch(
       onFailure(this.#log).warn("cannot record that this shutdown is planned"),
     );
-  }
-
-  #write(stored: Stored): Promise<void> {
-    return writeAtomically(this.#path, JSON.stringify(stored));
   }
 }

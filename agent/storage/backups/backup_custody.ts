@@ -1,7 +1,7 @@
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { nextTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { BackupRecords } from "./backup_records.ts";
@@ -62,21 +62,19 @@ export class BackupCustody implements AsyncDisposable {
   async #poll(): Promise<void> {
     const { nodeId, backupRecords, volumeRecords, log } = this.#options;
     const { signal } = this.#closing;
-    while (!signal.aborted) {
-      let isDone = true;
-      try {
-        for (const { volume, nodeId: place } of backupRecords.places()) {
-          if (place !== nodeId || volumeRecords.get(volume)?.holder !== nodeId) continue;
-          if (!await this.share(volume)) isDone = false;
-        }
-      } catch (error) {
-        if (!signal.aborted) {
-          log.warn("cannot check which nodes store the backups", { reason: reasonOf(error) });
-        }
-        isDone = false;
+    let isDone = true;
+    await repeat(async () => {
+      isDone = true;
+      for (const { volume, nodeId: place } of backupRecords.places()) {
+        if (place !== nodeId || volumeRecords.get(volume)?.holder !== nodeId) continue;
+        if (!await this.share(volume)) isDone = false;
       }
-      await nextTick(isDone ? POLL_MS : RETRY_MS, signal);
-    }
+    }, {
+      everyMs: ({ hasFailed }) => isDone && !hasFailed ? POLL_MS : RETRY_MS,
+      isAligned: true,
+      onError: onFailure(log).warn("cannot check which nodes store the backups"),
+      signal,
+    });
   }
 
   async #share(volume: string, signal: AbortSignal): Promise<boolean> {

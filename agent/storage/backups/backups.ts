@@ -4,7 +4,8 @@ import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { nodesOf } from "../../../runtime/lib/error_tags.ts";
 import { bareReason, cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
-import { nextTick } from "../../../runtime/lib/ticks.ts";
+import { onFailure } from "../../../runtime/lib/log.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import { type BackupPlan, DEFAULT_BACKUPS, MAX_KEPT_BACKUPS } from "../../spec/backup_plan.ts";
@@ -276,21 +277,17 @@ export class Backups implements AsyncDisposable {
   async #poll(): Promise<void> {
     const { signal } = this.#closing;
     await this.#cleanCache();
-    while (!signal.aborted) {
-      const { nowMs, log } = this.#options;
-      try {
-        this.expedite(this.#lostPlaces.take());
-        const all = this.#scheduled();
-        for (const each of all) if (!this.#schedule.has(each.id)) await this.#learn(each);
-        for (const each of this.#schedule.due(all, nowMs())) {
-          const work = this.#backUpDue(each).finally(() => this.#running.delete(work));
-          this.#running.add(work);
-        }
-      } catch (error) {
-        if (!signal.aborted) log.warn("cannot determine which backups are due", { reason: reasonOf(error) });
+    const { nowMs, log } = this.#options;
+    const onError = onFailure(log).warn("cannot determine which backups are due");
+    await repeat(async () => {
+      this.expedite(this.#lostPlaces.take());
+      const all = this.#scheduled();
+      for (const each of all) if (!this.#schedule.has(each.id)) await this.#learn(each);
+      for (const each of this.#schedule.due(all, nowMs())) {
+        const work = this.#backUpDue(each).finally(() => this.#running.delete(work));
+        this.#running.add(work);
       }
-      await nextTick(POLL_MS, signal);
-    }
+    }, { everyMs: POLL_MS, isAligned: true, onError, signal });
   }
 
   /** Removes restic's caches for volumes that are not on this node any more. */

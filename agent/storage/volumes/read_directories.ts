@@ -3,7 +3,7 @@ import { posix } from "node:path";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
-import { nextTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { isSystemPath } from "../../../runtime/volumes/names.ts";
 import { mountRefusal } from "../../../runtime/volumes/node_paths.ts";
 import type { Records } from "../../cluster/records/records.ts";
@@ -85,12 +85,13 @@ export class ReadDirectories implements AsyncDisposable {
 
   async #run(): Promise<void> {
     const { manager, log } = this.#options;
-    while (await nextTick(POLL_MS, this.#closing.signal)) {
+    const onError = onFailure(log).warn(
+      "cannot remove the record of a directory that no workload reads any more",
+    );
+    await repeat(async () => {
       for (const { record } of manager.list()) await this.note(record.request);
-      await this.#forgetRemoved().catch(
-        onFailure(log).warn("cannot remove the record of a directory that no workload reads any more"),
-      );
-    }
+      await this.#forgetRemoved();
+    }, { everyMs: POLL_MS, isAligned: true, waitsFirst: true, onError, signal: this.#closing.signal });
   }
 
   async #forgetRemoved(): Promise<void> {

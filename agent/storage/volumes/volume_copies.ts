@@ -560,8 +560,9 @@ class RegisterMaintenance {
       stateOf: ({ id, nodeId }) => {
         if (id === live[0].id || ids.get(nodeId) === id) return "live";
         if (ids.has(nodeId) || cluster.isRevoked(nodeId)) return "gone";
-        if (!this.#awayMs.has(id)) this.#awayMs.set(id, performance.now());
-        return performance.now() - this.#awayMs.get(id)! < REPLACE_VOTER_MS ? "away" : "absent";
+        return performance.now() - this.#awayMs.getOrInsert(id, performance.now()) < REPLACE_VOTER_MS
+          ? "away"
+          : "absent";
       },
     };
   }

@@ -1,4 +1,5 @@
 import { readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
+import { JsonFile } from "../../../runtime/lib/json_file.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { bootId } from "../../../runtime/mirror/daemon.ts";
@@ -65,13 +66,12 @@ export class WriteLossLog {
     return this.#save();
   }
 
-  get #path(): string {
-    return `${this.#options.dataDir}/write-losses.json`;
+  get #file(): JsonFile<Stored> {
+    return new JsonFile(`${this.#options.dataDir}/write-losses.json`, { onDamage: "throw" });
   }
 
   async #load(): Promise<void> {
-    const text = await readIfExists(this.#path);
-    const stored: Stored | undefined = text === undefined ? undefined : JSON.parse(text);
+    const stored = await this.#file.read();
     this.#losses = decodeLosses(stored?.losses);
     const bootMark = `${this.#options.stateDir}/boot-id`;
     const hasBooted = await readIfExists(bootMark) !== bootId();
@@ -83,7 +83,7 @@ export class WriteLossLog {
   #save(): Promise<void> {
     return this.#writing.run(() => {
       const stored: Stored = { isInUse: this.#isInUse, losses: encodeLosses(this.#losses) };
-      return writeAtomically(this.#path, JSON.stringify(stored));
+      return this.#file.write(stored);
     }).catch(onFailure(this.#options.log).warn("cannot record which writes may have been lost"));
   }
 }

@@ -140,8 +140,7 @@ export class Ledger {
   }
 
   #day(dayMs: number): Map<string, UsageBody> {
-    if (!this.#days.has(dayMs)) this.#days.set(dayMs, new Map());
-    return this.#days.get(dayMs)!;
+    return this.#days.getOrInsertComputed(dayMs, () => new Map());
   }
 }
 

@@ -10,9 +10,11 @@ import {
   UsageCopyService,
   UsageService,
 } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
-import { Cached, sleep } from "../../../runtime/lib/async.ts";
+import { Cached } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
+import { onFailure } from "../../../runtime/lib/log.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import { DENIED_PREFIX } from "../../cluster/records/core/record.ts";
 import { type ClientApi, clientApi, type PeerApi, peerApi } from "../../rpc/access.ts";
@@ -172,13 +174,7 @@ export class NodeUsage implements Feature {
   /** Runs `work` now, unless it `waitsFirst`, and after each interval, until the agent stops. Never rejects. */
   async #repeat(intervalMs: number, work: () => Promise<void>, { waitsFirst = false } = {}): Promise<void> {
     const { signal } = this.#closing;
-    const report = (error: unknown) => {
-      if (!signal.aborted) this.#node.log.warn("cannot count or copy usage", { error: reasonOf(error) });
-    };
-    if (waitsFirst) await sleep(intervalMs, signal).catch(report);
-    while (!signal.aborted) {
-      await work().catch(report);
-      await sleep(intervalMs, signal).catch(report);
-    }
+    const onError = onFailure(this.#node.log).warn("cannot count or copy usage");
+    await repeat(work, { everyMs: intervalMs, waitsFirst, onError, signal });
   }
 }

@@ -1,6 +1,6 @@
 import { AbortScope, untilAborted } from "../../lib/async.ts";
 import { cannot, reasonOf } from "../../lib/errors.ts";
-import { readIfExists, writeAtomically } from "../../lib/files.ts";
+import { JsonFile } from "../../lib/json_file.ts";
 import { checkedId, type CopyContext } from "../context.ts";
 import { BLOCK_BYTES, type RecentWrites, type TrackRequest } from "../contract.ts";
 import { type Daemon, type DaemonOption, NEW_SOCKET } from "../daemon.ts";
@@ -32,12 +32,12 @@ export class ExportBitmaps {
    * Path of the file that stores the name of one of this mirror's dirty bitmaps: the latest that the volume's
    * primary has confirmed to include all writes that other copies may lack.
    */
-  readonly #record: string;
+  readonly #record: JsonFile<Omit<TrackRequest, "isSettled">>;
 
   constructor(context: CopyContext, daemon: Daemon) {
     this.#context = context;
     this.#daemon = daemon;
-    this.#record = `${daemon.dir}/settled.json`;
+    this.#record = new JsonFile(`${daemon.dir}/settled.json`, { onDamage: "throw", isVolatile: true });
   }
 
   /**
@@ -52,12 +52,12 @@ export class ExportBitmaps {
     if (!isSettled) {
       await monitor.execute("block-dirty-bitmap-add", { node, name: bitmap, granularity: BLOCK_BYTES });
     } else if (names.includes(bitmap)) {
-      await writeAtomically(this.#record, JSON.stringify(request), { isVolatile: true });
+      await this.#record.write(request);
     } else {
       const reason = "this mirror has no such list of changed blocks";
       throw cannot(`settle bitmap "${bitmap}"`, "precondition", reason);
     }
-    const kept = (await this.#settled())?.bitmap;
+    const kept = (await this.#record.read())?.bitmap;
     for (const name of names.filter((name) => name !== kept)) {
       await monitor.execute("block-dirty-bitmap-remove", { node, name });
     }
@@ -70,7 +70,7 @@ export class ExportBitmaps {
    */
   async finish(image: { sizeBytes(): Promise<number> }): Promise<RecentWrites | undefined> {
     try {
-      const settled = await this.#settled();
+      const settled = await this.#record.read();
       if (settled === undefined || (await this.#daemon.process())?.isStopped !== false) return undefined;
       const { backEnd, bitmap: name } = settled;
       using scope = this.#deadline();
@@ -102,11 +102,6 @@ export class ExportBitmaps {
       bitmaps: [name],
     });
     return await NbdClient.open(this.#daemon, { name, hasBitmap: true, signal });
-  }
-
-  async #settled(): Promise<Omit<TrackRequest, "isSettled"> | undefined> {
-    const text = await readIfExists(this.#record);
-    return text === undefined ? undefined : JSON.parse(text);
   }
 
   /**

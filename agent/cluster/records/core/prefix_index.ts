@@ -17,8 +17,7 @@ export class PrefixIndex<T extends { key: string }> {
   /** Adds an entry whose key is not in the index. */
   add(entry: T): void {
     const kind = kindOf(entry.key);
-    if (!this.#kinds.has(kind)) this.#kinds.set(kind, { entries: new Map() });
-    const { entries, sorted } = this.#kinds.get(kind)!;
+    const { entries, sorted } = this.#kinds.getOrInsertComputed(kind, () => ({ entries: new Map() }));
     entries.set(entry.key, entry);
     sorted?.splice(positionOf(entry.key, sorted), 0, entry);
   }

@@ -45,8 +45,7 @@ export function ingressNodes(
 ): IngressNode[] {
   return nodes.flatMap(({ id, name, isSelf, life, header }) => {
     if (header === undefined) return [];
-    if (!parsed.has(header)) parsed.set(header, parseIngress(header.tags[TAG.entry]));
-    const published = parsed.get(header);
+    const published = parsed.getOrInsertComputed(header, () => parseIngress(header.tags[TAG.entry]));
     return published === undefined
       ? []
       : { id, name, isSelf, isLive: life === "live", hasLeft: life === "left", ...published };

@@ -1,8 +1,8 @@
 import { create } from "@bufbuild/protobuf";
 import { type BackupCatalog, BackupDamageSchema } from "../../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { cannot, reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
-import type { Log } from "../../../../runtime/lib/log.ts";
-import { nextTick } from "../../../../runtime/lib/ticks.ts";
+import { type Log, onFailure } from "../../../../runtime/lib/log.ts";
+import { repeat } from "../../../../runtime/lib/repeat.ts";
 import type { ClusterCore } from "../../../cluster/core/cluster_core.ts";
 import type { VolumeRecords } from "../../volumes/volume_records.ts";
 import type { BackupPlace, BackupRecords } from "../backup_records.ts";
@@ -107,9 +107,11 @@ export class Scrubber implements AsyncDisposable {
       try {
         const memory = this.#memoryOf(place);
         const examined = this.#examined(place, signal);
-        let catalog = await repositoryNodes.change(place.nodeId, { repository: examined.repository }, {
-          signal,
-        });
+        let catalog = await repositoryNodes.change(
+          place.nodeId,
+          { repository: examined.repository },
+          { signal },
+        );
         if (!memory.isSettled) catalog = await this.#markLost(place, { examined, catalog });
         memory.isSettled = true;
         await this.#report(place, catalog);
@@ -129,15 +131,12 @@ export class Scrubber implements AsyncDisposable {
     const { nowMs, log } = this.#options;
     const { signal } = this.#closing;
     let lastMs = nowMs() - ROUND_MS + FIRST_ROUND_MS;
-    while (!signal.aborted) {
-      if (Math.abs(nowMs() - lastMs) >= ROUND_MS) {
-        lastMs = nowMs();
-        await this.round().catch((error) => {
-          if (!signal.aborted) log.warn("cannot check the backups for damage", { reason: reasonOf(error) });
-        });
-      }
-      await nextTick(POLL_MS, signal);
-    }
+    const onError = onFailure(log).warn("cannot check the backups for damage");
+    await repeat(async () => {
+      if (Math.abs(nowMs() - lastMs) < ROUND_MS) return;
+      lastMs = nowMs();
+      await this.round();
+    }, { everyMs: POLL_MS, isAligned: true, onError, signal });
   }
 
   async #scrub(place: BackupPlace): Promise<void> {
@@ -251,9 +250,11 @@ export class Scrubber implements AsyncDisposable {
           throw cannot("scrub the backups", "conflict", "they or their volume have moved");
         }
         const examined = this.#examined(place, signal);
-        const catalog = await repositoryNodes.change(place.nodeId, { repository: examined.repository }, {
-          signal,
-        });
+        const catalog = await repositoryNodes.change(
+          place.nodeId,
+          { repository: examined.repository },
+          { signal },
+        );
         return await work({ examined, catalog });
       },
     });
@@ -273,8 +274,7 @@ export class Scrubber implements AsyncDisposable {
   }
 
   #memoryOf(place: BackupPlace): Memory {
-    if (!this.#memories.has(idOf(place))) this.#memories.set(idOf(place), {});
-    return this.#memories.get(idOf(place))!;
+    return this.#memories.getOrInsert(idOf(place), {});
   }
 
   #nameOf({ volume }: BackupPlace): string {
