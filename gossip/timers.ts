@@ -37,20 +37,15 @@ class Entry implements Timer {
  * once when a partition heals.
  */
 export class TimerHeap {
-  // Deadlines of the timers. The heap is stored as three parallel arrays, so that comparing deadlines reads
-  // contiguous memory.
-  readonly #times: number[] = [];
-  readonly #orders: number[] = [];
-  readonly #entries: Entry[] = [];
+  #entries: Entry[] = [];
   readonly #onCancel = () => this.#oneCancelled();
   #order = 0;
   #cancelled = 0;
 
   /** Deadline of the next timer; undefined if none is set. */
   get nextMs(): number | undefined {
-    const entries = this.#entries;
-    while (entries.length > 0 && entries[0]?.run === undefined) this.#pop();
-    return entries.length > 0 ? this.#times[0] : undefined;
+    while (this.#entries.length > 0 && this.#entries[0]?.run === undefined) this.#pop();
+    return this.#entries[0]?.atMs;
   }
 
   /** Number of entries: active timers and some cancelled ones. */
@@ -60,27 +55,22 @@ export class TimerHeap {
 
   /** Schedules `run` for the time `atMs`. */
   set(atMs: number, run: () => void): Timer {
-    const order = this.#order++;
-    const entry = new Entry({ atMs, order, run, onCancel: this.#onCancel });
-    const times = this.#times;
-    let i = times.length;
-    times.push(atMs);
-    this.#orders.push(order);
-    this.#entries.push(entry);
+    const entry = new Entry({ atMs, order: this.#order++, run, onCancel: this.#onCancel });
+    const entries = this.#entries;
+    let i = entries.length;
     while (i > 0) {
-      const parent = (i - 1) >> 1;
-      // `<=` instead of `<`, so that timers with the same deadline run in the order in which they were set.
-      if ((times[parent] ?? Infinity) <= atMs) break;
-      this.#move(parent, i);
-      i = parent;
+      const parent = entries[(i - 1) >> 1];
+      if (parent === undefined || !isBefore(entry, parent)) break;
+      entries[i] = parent;
+      i = (i - 1) >> 1;
     }
-    this.#place(i, entry);
+    entries[i] = entry;
     return entry;
   }
 
   /** Runs all timers with a deadline up to `nowMs`, including those that the callbacks set. */
   run(nowMs: number): void {
-    while (this.#entries.length > 0 && (this.#times[0] ?? Infinity) <= nowMs) this.#pop()?.();
+    while (this.#entries[0] !== undefined && this.#entries[0].atMs <= nowMs) this.#pop()?.();
   }
 
   /** Removes the earliest timer. Returns its callback, or undefined if the timer was cancelled. */
@@ -89,57 +79,33 @@ export class TimerHeap {
     const { run } = first;
     if (run === undefined) this.#cancelled--;
     first.run = undefined;
-    this.#times.pop();
-    this.#orders.pop();
-    const last = this.#entries.pop()!;
-    if (this.#entries.length > 0) this.#sink(0, last);
+    const last = this.#entries.pop();
+    if (last !== undefined && last !== first) this.#sink(0, last);
     return run;
   }
 
   #oneCancelled(): void {
     if (++this.#cancelled <= this.#entries.length / 2 + SPARE_CANCELLED) return;
-    let kept = 0;
-    for (let i = 0; i < this.#entries.length; i++) {
-      if (this.#entries[i]?.run !== undefined) this.#move(i, kept++);
-    }
-    this.#times.length = this.#orders.length = this.#entries.length = kept;
+    this.#entries = this.#entries.filter(({ run }) => run !== undefined);
     this.#cancelled = 0;
-    for (let i = (kept >> 1) - 1; i >= 0; i--) this.#sink(i, elementAt(this.#entries, i));
+    for (let i = (this.size >> 1) - 1; i >= 0; i--) this.#sink(i, elementAt(this.#entries, i));
   }
 
   /** Inserts an entry at the free index `i`, and moves it down until the heap order is restored. */
   #sink(i: number, entry: Entry): void {
-    const times = this.#times;
-    const orders = this.#orders;
-    const { atMs, order } = entry;
-    const size = times.length;
+    const entries = this.#entries;
     for (;;) {
-      let child = 2 * i + 1;
-      if (child >= size) break;
-      if (this.#isBefore(child + 1, times[child] ?? Infinity, orders[child] ?? Infinity)) child++;
-      if (!this.#isBefore(child, atMs, order)) break;
-      this.#move(child, i);
-      i = child;
+      const left = entries[2 * i + 1], right = entries[2 * i + 2];
+      const child = left && right && isBefore(right, left) ? right : left;
+      if (child === undefined || !isBefore(child, entry)) break;
+      entries[i] = child;
+      i = 2 * i + (child === left ? 1 : 2);
     }
-    this.#place(i, entry);
+    entries[i] = entry;
   }
+}
 
-  /** Reports whether the heap has a timer at `i` that runs before one with this time and order. */
-  #isBefore(i: number, atMs: number, order: number): boolean {
-    const timeMs = this.#times[i];
-    return timeMs !== undefined &&
-      (timeMs < atMs || (timeMs === atMs && (this.#orders[i] ?? Infinity) < order));
-  }
-
-  #place(i: number, entry: Entry): void {
-    this.#times[i] = entry.atMs;
-    this.#orders[i] = entry.order;
-    this.#entries[i] = entry;
-  }
-
-  #move(from: number, to: number): void {
-    this.#times[to] = this.#times[from] ?? Infinity;
-    this.#orders[to] = this.#orders[from] ?? Infinity;
-    this.#entries[to] = elementAt(this.#entries, from);
-  }
+/** Timers with the same deadline run in the order in which they were set. */
+function isBefore(a: Entry, b: Entry): boolean {
+  return a.atMs < b.atMs || (a.atMs === b.atMs && a.order < b.order);
 }
