@@ -60,7 +60,7 @@ async function reportWebMoves(
   world: World,
   { holder, mirror: target, third: source }: Roles,
 ): Promise<void> {
-  const site = { name: "site", services: { web: { image: "web:1" } } };
+  const site = { name: "site", services: { web: { image: "web:1", ports: ["80"] } } };
   holder.disk.put("/site.yaml", JSON.stringify(site));
   const workloads = [
     { name: "site/web", owner: "site", start: "deploy -f site.yaml --yes", stop: "down site" },
