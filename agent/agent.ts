@@ -234,6 +234,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         processes,
         images,
         fence,
+        workerFence: new WatchdogFence({ stateDir, containerdNamespace, cgroup, name: "worker-fence" }),
         blocks: stack.use(new QemuBlockStore({ stateDir, cgroup, diskReserve: config.diskReserve, log })),
         proxy,
         networks,

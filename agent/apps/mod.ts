@@ -35,7 +35,7 @@ import type { AppInventory } from "./inventory/mod.ts";
 import { openBackups } from "./open_backups.ts";
 import { openController } from "./open_controller.ts";
 import { type AppsOptions, openParts } from "./open_parts.ts";
-import { openService } from "./open_service.ts";
+import { openService, type ServiceParts } from "./open_service.ts";
 import type { WorkloadCalls } from "./replica_calls.ts";
 import type { AppWatcher } from "./rollout/app_watcher.ts";
 import type { AppStates, AppUrls } from "./status/app_states.ts";
@@ -65,6 +65,7 @@ export interface Apps extends Feature {
   homes: AppHomeNodes;
   imageUpdates: ImageUpdates;
   storedCopies: StoredCopies;
+  currentFiles: ServiceParts["currentFiles"];
   reportState: ReportState;
   /** Removes a deployment, as `AppService.Remove` does. */
   remove: ServiceImpl<typeof AppService>["remove"];
@@ -75,7 +76,7 @@ export function openApps(node: NodeContext, options: AppsOptions): Apps {
   const shared = openParts(node, options);
   const parts = { ...shared, ...openController(node, { ...options, parts: shared }) };
   const backups = openBackups(node, { ...options, parts });
-  const { service, storedCopies, clientApis, peerApis } = openService(node, {
+  const { service, storedCopies, currentFiles, clientApis, peerApis } = openService(node, {
     ...options,
     parts: { ...parts, ...backups },
   });
@@ -97,6 +98,7 @@ export function openApps(node: NodeContext, options: AppsOptions): Apps {
     homes: parts.homes,
     imageUpdates: parts.imageUpdates,
     storedCopies,
+    currentFiles,
     reportState: replicaReports(parts),
     remove: service.remove,
     clientApis,

@@ -2,11 +2,13 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { FilledFileService } from "../../proto/gen/hypercore/v1/origin_pb.ts";
 import { RouteService } from "../../proto/gen/hypercore/v1/route_pb.ts";
+import { StoredCopyService } from "../../proto/gen/hypercore/v1/stored_copy_pb.ts";
 import { SourceDisks } from "../../runtime/volumes/source_disks.ts";
 import { RouteProtections } from "../cluster/routes/route_protections.ts";
 import { peerApi } from "../rpc/access.ts";
 import type { Feature } from "../rpc/mod.ts";
 import type { NodeContext } from "../subsystem.ts";
+import type { WorkloadApps } from "../workloads/context.ts";
 import { newId } from "../workloads/mod.ts";
 import { Adoption } from "./changes/adoption.ts";
 import { Restarts } from "./lifecycle/restarts.ts";
@@ -19,11 +21,13 @@ import { inspectOwnFile } from "./origins/seeded_files.ts";
 import { previewApi } from "./previews/mod.ts";
 import { appApi } from "./service/access.ts";
 import { appService } from "./service/app_service.ts";
+import { currentFiles } from "./stored_copies/current_files.ts";
 import { StoredCopies } from "./stored_copies/stored_copies.ts";
 
 /** The services through which clients and other nodes reach applications. */
 export interface ServiceParts extends Pick<Feature, "clientApis" | "peerApis"> {
   storedCopies: StoredCopies;
+  currentFiles: WorkloadApps["currentFiles"];
   service: ServiceImpl<typeof AppService>;
 }
 
@@ -136,10 +140,17 @@ export function openService(
   });
   return {
     storedCopies,
+    currentFiles: (workload) => currentFiles(workload, { store, core, network, recordSync, storedCopies }),
     service,
     clientApis: [api, previews],
     peerApis: [
       peerApi(FilledFileService, { methods: { inspect: (file) => inspectOwnFile(file, manager) } }),
+      peerApi(StoredCopyService, {
+        methods: {
+          storeEdits: ({ application, service }) =>
+            storedCopies.update(application, service).then(() => ({})),
+        },
+      }),
       peerApi(RouteService, {
         methods: {
           getProtections: async ({ application }) => ({ version: await protections.applied(application) }),

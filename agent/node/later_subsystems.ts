@@ -14,10 +14,12 @@ import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
 import type { NetworkSubsystem } from "../network/mod.ts";
 import type { Apps } from "../apps/mod.ts";
 import type { SchedulingSubsystem } from "../scheduling/mod.ts";
+import { mayNeedLease } from "../scheduling/workers/single_workers.ts";
 import type { StorageOptions, StorageSubsystem } from "../storage/mod.ts";
 import type { Candidate } from "../trust/policy/candidates.ts";
 import { requireOpen } from "../subsystem.ts";
 import type { WorkloadApps, WorkloadCluster } from "../workloads/context.ts";
+import type { Workload } from "../workloads/workload.ts";
 import type { openOperations } from "../operations/mod.ts";
 
 export interface LaterCluster extends WorkloadCluster {
@@ -57,6 +59,7 @@ export class LaterSubsystems {
   cluster?: LaterCluster;
   apps?: LaterApps;
   storage?: LaterStorage;
+  #workers?: SchedulingSubsystem["workers"];
   discovery?: PrivateNetworks;
   api?: Promise<Api>;
   /** The tags that the API adds to this node's published state once it listens. */
@@ -77,8 +80,10 @@ export class LaterSubsystems {
 
   /** Makes the three interfaces present. */
   open(
-    { cluster, network, storage, scheduling: { placement, transfers }, apps: { store } }: ClusterSubsystems,
+    { cluster, network, storage, scheduling: { placement, transfers, workers }, apps }: ClusterSubsystems,
   ): void {
+    const { store } = apps;
+    this.#workers = workers;
     this.cluster = {
       conditions: () => cluster.core.barringConditions,
       addressSupply: () => cluster.subnets.supply,
@@ -96,6 +101,7 @@ export class LaterSubsystems {
       groupOf: (replica) => store.groupOf(replica),
       isRemoving: ({ application }) => store.record(application)?.isRemoving === true,
       isRollingOut: (id, replica) => store.isRollingOut(id, replica),
+      currentFiles: apps.currentFiles,
       grantsOf: (application) => store.directories.get(application).grants,
     };
     this.storage = {
@@ -119,6 +125,11 @@ export class LaterSubsystems {
   readonly grantsOf = async (application: string, signal: AbortSignal) => {
     await untilAborted(this.joined.promise, signal);
     return requireOpen(this.apps, "applications").grantsOf(application);
+  };
+  readonly requireLease = async (workload: Workload, signal: AbortSignal) => {
+    if (!mayNeedLease(workload)) return;
+    await untilAborted(this.joined.promise, signal);
+    await this.#workers?.require(workload, signal);
   };
   readonly routes = (own: OwnRoutes): RouteUpdate => ({
     ...(this.cluster?.routes(own) ?? withoutCluster(own)),

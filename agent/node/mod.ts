@@ -63,6 +63,8 @@ export interface NodeOptions {
   images: Images;
   /** Kills workloads whose volumes have lost their lease. */
   fence: Fence;
+  /** Kills single workers that have lost their lease. Absent if nothing outlives the agent; they then need no lease. */
+  workerFence?: Fence;
   /** The storage layer that mounts the disk images of mirrored volumes, and replicates their writes. */
   blocks: BlockStore;
   proxy: Proxy;

@@ -1,6 +1,6 @@
 /**
- * Scheduling decides on which node a workload starts (placement/), how it moves to another node (moves/), and
- * when a scheduled job runs (cron/).
+ * Scheduling decides on which node a workload starts (placement/), how it moves to another node (moves/),
+ * when a scheduled job runs (cron/), and which node may run a single worker (workers/).
  *
  * Every start goes through the placer: a spawn, a replica, a job, a move, and the replacement of a failed
  * node's workload.
@@ -32,12 +32,14 @@ import type { Failback, FailbackOptions } from "./moves/failback.ts";
 import { PlannedShutdowns } from "./moves/planned_shutdowns.ts";
 import { sendUnused } from "./moves/unused_volumes.ts";
 import { openPlacement, type Placement, type PlacementOptions } from "./placement/mod.ts";
+import { openWorkers, type WorkersOptions } from "./workers/mod.ts";
 
 /** What scheduling reads from the stored applications. */
 type StoredApps =
   & PlacementOptions["apps"]
   & TransfersOptions["apps"]
   & MovesOptions["apps"]
+  & WorkersOptions["apps"]
   & FailbackOptions["apps"]
   & FailedStartsOptions["apps"]
   & { otherMembers(replica: Replica, volumes: VolumeRecords): SetReplica[] };
@@ -52,12 +54,14 @@ export interface SchedulingOptions extends
   workloads: WorkloadsSubsystem;
   trust: TrustSubsystem;
   storage: StorageSubsystem;
+  workerFence?: WorkersOptions["fence"];
 }
 
 export interface SchedulingSubsystem {
   transfers: Transfers;
   placement: Placement;
   moves: Moves;
+  workers?: ReturnType<typeof openWorkers>;
   failback: Pick<Failback, "noteShutdown">;
 }
 
@@ -173,7 +177,20 @@ export function openScheduling(
       log,
     }),
   );
-  return { transfers, placement, moves, failback };
+  const workers = options.workerFence && stack.add(openWorkers({
+    nodeId: identity.nodeId,
+    config: config.cluster,
+    settings,
+    core,
+    network,
+    requestRecords: cluster.requestRecords,
+    enrolled: cluster.members.enrolled,
+    apps,
+    manager,
+    fence: options.workerFence,
+    log,
+  }));
+  return { workers, transfers, placement, moves, failback };
 }
 
 export interface CronOptions extends Pick<SchedulesOptions, "stop" | "scheduleClock"> {

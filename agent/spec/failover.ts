@@ -15,6 +15,11 @@ import { exclusiveShares } from "./shares.ts";
  * the nodes is up, in milliseconds.
  */
 export const AGENT_GRACE_MS = 120_000;
+/**
+ * How long a single worker runs after its node has last reached a majority, and how long after that moment
+ * another node may start it, in milliseconds. The difference is the time for its process to end.
+ */
+export const [WORKER_LEASE_MS, WORKER_FAILOVER_MS] = [25_000, 30_000];
 
 /**
  * Whether another node automatically starts a workload after the workload's node fails. Includes the delay if

@@ -1,4 +1,4 @@
-import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { ContentFile, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { eventName } from "../spec/replica_name.ts";
 import type { AddressSupply } from "../cluster/subnets/core/address_supply.ts";
 import type { Ballast } from "../../runtime/machine/ballast.ts";
@@ -104,6 +104,8 @@ export interface WorkloadManagerOptions {
 export interface HigherSubsystems {
   readonly cluster?: WorkloadCluster;
   readonly apps?: WorkloadApps;
+  /** Throws `unavailable` if a workload is a single worker that another node may be running. Waits for the cluster. */
+  readonly requireLease?: (workload: Workload, signal: AbortSignal) => Promise<void>;
   readonly discovery?: { readonly directory: { ownersOf(address: string): string[] } };
   readonly storage?: {
     /** Throws `precondition` if the image of a request is not for this node's CPU. */
@@ -130,6 +132,8 @@ export interface WorkloadApps {
   isRemoving(replica: ReplicaSpec): boolean;
   /** Whether the rollout that started a replica is still waiting for it to become ready. */
   isRollingOut(id: string, replica: { application: string; revision: string }): boolean;
+  /** Returns a replica's files with the edits of its project; undefined if it has no copies of them. */
+  currentFiles(workload: Workload): Promise<ContentFile[] | undefined>;
 }
 
 /** Events of the workload manager that are counted in Prometheus metrics. */

@@ -27,6 +27,7 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     generation: BigInt(record.generation),
     restarts: record.restarts,
     hasWrittenToSocket: workload.hasWrittenToSocket,
+    isSingleWorker: workload.isSingleWorker,
     copyProblem: workload.copyProblem,
     crashes: workload.crashes,
     exposedPort: record.exposedPort,

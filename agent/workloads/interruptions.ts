@@ -1,12 +1,16 @@
+import { isDeepStrictEqual } from "node:util";
+import type { ContentFile } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { cannot, type RuntimeError } from "../../runtime/lib/errors.ts";
 import { conditionRefusal, startsNothing } from "../cluster/core/liveness/conditions.ts";
+import { asRunOn } from "../spec/home/home_paths.ts";
 import { MAX_BOOT_MS } from "../spec/limits.ts";
+import { parseStored } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { listedName } from "../spec/replica_name.ts";
 import { isVm } from "../spec/vm.ts";
 import { type ReasonCode, STATE_REASONS } from "../spec/state_reasons.ts";
 import type { WorkloadContext } from "./context.ts";
-import { encodeState, HELD_LABELS, movingLabels } from "./labels.ts";
+import { encodeState, HELD_LABELS, movingLabels, requestLabels } from "./labels.ts";
 import { isExposed } from "./routes.ts";
 import { allocationOf } from "./sleep/sleep_plan.ts";
 import { stopWorkload } from "./stopper.ts";
@@ -28,11 +32,12 @@ const [SERVING_MS, SERVING_POLL_MS] = [120_000, 100];
  * Restarts a workload's process in place. The workload's files are kept, and its restart policy is ignored. `graceMs` is the time
  * between stop signal and SIGKILL; by default the workload's own grace period. Resolves once the new process runs. Throws
  * `precondition` if the workload cannot be restarted, for example during a move, and `failed` if the new process does not start.
+ * With `appliesEdits`, a replica first gets the current copies of its project's files.
  */
 export async function restartWorkload(
   context: WorkloadContext,
   workload: Workload,
-  { graceMs }: { graceMs?: number } = {},
+  { graceMs, appliesEdits }: { graceMs?: number; appliesEdits?: boolean } = {},
 ): Promise<void> {
   const { id, spec } = workload;
   const conditions = context.knownConditions;
@@ -41,9 +46,11 @@ export async function restartWorkload(
   if (startsNothing(conditions)) {
     throw refusal(id, `its node could not start it, because ${conditionRefusal(conditions)}`);
   }
+  const files = appliesEdits ? await context.options.later.apps?.currentFiles(workload) : undefined;
   await context.queue.run(id, async () => {
     if (context.isShuttingDown) throw refusal(id, "its node is shutting down");
     if (spec.job !== undefined) throw refusal(id, "it is a job, which runs once");
+    if (files !== undefined) await changeFiles(context, workload, files);
     if (workload.phase === "stopped") return await leaveStopped(context, workload);
     const isServing = ["running", "sleeping", "backing-off"].includes(workload.phase);
     // Refuse the restart while the workload is being moved, because another node may already own it.
@@ -70,6 +77,19 @@ export async function restartWorkload(
   if (workload.phase === "sleeping") {
     throw cannot(`restart workload "${id}"`, "exhausted", "its node has no free capacity for it");
   }
+}
+
+/** Replaces the stored files that a workload gets at its next start. Must run in the workload's queue. */
+async function changeFiles(
+  { options: { engine, node, labelCipher } }: WorkloadContext,
+  workload: Workload,
+  files: ContentFile[],
+): Promise<void> {
+  const { request } = workload.record;
+  if (files.every((file, at) => isDeepStrictEqual(file, request.files[at]))) return;
+  const changed = { ...request, files };
+  await engine.setLabels(workload.id, requestLabels(changed, labelCipher));
+  workload.changeSources(changed, { secrets: parseStored(asRunOn(changed, node.nodeName)).secrets });
 }
 
 /**

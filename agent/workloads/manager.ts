@@ -403,6 +403,7 @@ export class WorkloadManager implements AsyncDisposable {
   /** Restarts a workload in place by id or name; see {@linkcode restartWorkload}. */
   restart(idOrName: string, { graceMs }: { graceMs?: number } = {}): Promise<void> {
     return restartWorkload(this.#context, this.get(idOrName), {
+      appliesEdits: true,
       graceMs: graceMs && Math.min(graceMs, MAX_GRACE_MS),
     });
   }
@@ -419,7 +420,10 @@ export class WorkloadManager implements AsyncDisposable {
    * errors as {@linkcode restart}.
    */
   async resume(idOrName: string): Promise<void> {
-    if (!["starting", "running", "sleeping"].includes(this.get(idOrName).phase)) await this.restart(idOrName);
+    const workload = this.get(idOrName);
+    if (!["starting", "running", "sleeping"].includes(workload.phase)) {
+      await restartWorkload(this.#context, workload);
+    }
   }
 
   /** Postpones the end of a workload's time to live; see {@linkcode Expiry.extend}. */
@@ -507,6 +511,11 @@ export class WorkloadManager implements AsyncDisposable {
     const workload = workloads.get(key) ?? [...workloads.values()].find((each) => each.spec.name === key);
     if (workload !== undefined) return workload;
     throw cannot(`find workload "${key}"`, "not-found", "no such id or name on this node");
+  }
+
+  /** Reports whether an operation on a workload, such as a start or a stop, is in progress or queued. */
+  isBusy(id: string): boolean {
+    return this.#context.queue.isBusy(id);
   }
 
   /** Returns a workload by id; undefined if it does not exist. */

@@ -37,7 +37,7 @@ export function changeSources(
       !workload.spec.mounts.some((old) => isDeepStrictEqual(old, mount))
     );
     await engine.changeSources(id, { mounts: moved, labels: requestLabels(request, labelCipher) });
-    workload.changeSources(withSources(workload.record.request, changes), mounts);
+    workload.changeSources(withSources(workload.record.request, changes), { mounts });
     if (record.outcome === undefined) ledger.adopt(id, allocationOf(workload));
   });
 }

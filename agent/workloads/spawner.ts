@@ -238,6 +238,7 @@ async function createAndRoute(
   using scope = new AbortScope([workload.abort.signal, context.closing.signal, options.signal]);
   const { signal } = scope;
   if (isMovableWriter(record.request)) await context.shareWriters().announce(workload, signal);
+  await context.options.later.requireLease?.(workload, signal);
   const secrets = await context.openSecrets(workload, signal);
   await using _ports = await reservePorts(context, spec);
   using place = await context.startsOf(spec).acquire(signal);

@@ -309,9 +309,7 @@ export class Supervisor {
     const { closing, options: { engine, nowMs, observe } } = this.#context;
     if (workload.phase !== "backing-off" || closing.signal.aborted || workload.abort.signal.aborted) return;
     if (!this.#hasNetworks(workload)) return;
-    if (workload.spec.mounts.some(({ type }) => type !== "tmpfs") && !await this.#hasVolumes(workload)) {
-      return;
-    }
+    if (!await this.#mayStart(workload)) return;
     if (this.#isReplaced(workload)) return;
     workload.skipsBackoff = false;
     workload.enter("starting", workload.reason);
@@ -399,21 +397,22 @@ export class Supervisor {
   }
 
   /**
-   * Whether a workload's volumes allow it to start now. If not, schedules another attempt, which does not
-   * count as a failure.
+   * Whether a workload's volumes and its lease allow it to start now. If not, schedules another attempt, which
+   * does not count as a failure.
    */
-  async #hasVolumes(workload: Workload): Promise<boolean> {
-    const { closing, options: { volumes, setTimer, log } } = this.#context;
+  async #mayStart(workload: Workload): Promise<boolean> {
+    const { closing, options: { volumes, later, setTimer, log } } = this.#context;
     using scope = new AbortScope([workload.abort.signal, closing.signal]);
-    const reason = await volumes.requireCurrent(workload.spec.mounts, scope.signal).then(
-      () => undefined,
-      reasonOf,
-    );
+    const { mounts } = workload.spec;
+    const reason = await Promise.all([
+      mounts.some(({ type }) => type !== "tmpfs") && volumes.requireCurrent(mounts, scope.signal),
+      later.requireLease?.(workload, scope.signal),
+    ]).then(() => undefined, reasonOf);
     if (workload.phase !== "backing-off" || scope.signal.aborted) return false;
     if (reason === undefined) return true;
     if (reason !== workload.reason) {
       workload.enter("backing-off", reason);
-      log.warn("a workload waits for its volumes", { id: workload.id, reason });
+      log.warn("a workload cannot start yet", { id: workload.id, reason });
       this.#context.emit("failed", workload.id, `the restart failed: ${reason}`);
     }
     workload.setTimer(setTimer(() => this.#queueRestart(workload), RETRY_MS));

@@ -292,6 +292,7 @@ export async function startManager(
     dependenciesOf: given.dependenciesOf ?? (() => []),
     groupOf: ({ slotId }) => ({ services: [], volumes: [], slotIds: [slotId] }),
     isRemoving: () => false,
+    currentFiles: () => Promise.resolve(undefined),
     isRollingOut: given.isRollingOut ?? (() => false),
   };
   const manager = new WorkloadManager({

@@ -137,6 +137,8 @@ export class Workload {
   diskWarning?: string;
   /** Whether the workload has tried to change something through Docker's socket since the agent started. */
   hasWrittenToSocket = false;
+  /** Whether the workload runs only while this node holds its lease; see agent/scheduling/workers/mod.ts. */
+  isSingleWorker = false;
   /** Why the edits of the workload's mounted files could not be stored for other nodes. */
   copyProblem?: string;
   /** Set while the workload is evicted, because a fault of the node keeps it from serving. */
@@ -305,11 +307,11 @@ export class Workload {
   }
 
   /**
-   * Replaces the workload's spawn request with one whose mounts have different sources. `mounts` are the
-   * parsed mounts of the new request.
+   * Replaces the workload's spawn request with one whose mounts or files have different sources. `parsed` has
+   * the changed parts of its spec.
    */
-  changeSources(request: VmSpawnRequest, mounts: WorkloadSpec["mounts"]): void {
-    this.spec = { ...this.spec, mounts };
+  changeSources(request: VmSpawnRequest, parsed: Partial<Pick<WorkloadSpec, "mounts" | "secrets">>): void {
+    this.spec = { ...this.spec, ...parsed };
     this.record = { ...this.record, request };
     this.version++;
     this.#changed(this);
@@ -345,6 +347,13 @@ export class Workload {
   setCopyProblem(reason: string | undefined): void {
     if (this.copyProblem === reason) return;
     this.copyProblem = reason;
+    this.version++;
+    this.#changed(this);
+  }
+
+  setSingleWorker(isSingleWorker: boolean): void {
+    if (this.isSingleWorker === isSingleWorker) return;
+    this.isSingleWorker = isSingleWorker;
     this.version++;
     this.#changed(this);
   }

@@ -3,9 +3,10 @@ import { AppRevisions } from "../../agent/apps/store/revisions.ts";
 import { MAX_CONTENT_BYTES } from "../../agent/apps/core/limits.ts";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
+import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
-import { isolate, startNodes, untilRecordsAgree } from "./nodes.ts";
+import { clientOf, isolate, startNodes, untilRecordsAgree } from "./nodes.ts";
 
 Deno.test("a service keeps the edits of its mounted files on other nodes", async ({ step }) => {
   await using stack = new AsyncDisposableStack();
@@ -144,4 +145,90 @@ Deno.test("an edit of a path that root's deploy does not copy is neither stored 
   await until("the replica has its earlier copy", () => copies().length === 1);
   Deno.writeTextFileSync(`${dir}/shop/users`, "a secret");
   await until("the copy is dropped", () => copies().length === 0);
+
+  const headers = { authorization: `Bearer ${(await cli("token create ops --role admin")).trim()}` };
+  const sentMounts = [{
+    type: "bind",
+    source: `${dir}/shop/users`,
+    target: "/u",
+    readOnly: true,
+    home: "n1",
+  }];
+  const services = [{ name: "web", template: { imageRef: "web:1" }, sentMounts }];
+  const events = clientOf(node, AppService).deploy({ application: { name: "other", services } }, { headers });
+  await assert.rejects(
+    Array.fromAsync(events),
+    /root|data directory/,
+    "a token names a path for the node to read",
+  );
+});
+
+Deno.test("restart applies an edited file to all replicas", async ({ step }) => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(
+    await Deno.realPath(await Deno.makeTempDir()),
+    (dir) => Deno.remove(dir, { recursive: true }),
+  );
+  const { nodes } = stack.use(
+    await startNodes(["n1", "n2"], () => ({ isEnrolled: true })),
+  );
+  /** The copy that each restarted container has got, after the name of its node. */
+  const given: string[] = [];
+  for (const { name, engine } of nodes) {
+    engine.onExec = withoutShell();
+    const restart = engine.restart.bind(engine);
+    engine.restart = (id, options) => {
+      given.push(`${name} ${new TextDecoder().decode(options!.files![0].data)}`);
+      return restart(id, options);
+    };
+  }
+  const cli = async (line: string, { node = nodes[0], code: expected = 0 } = {}) => {
+    const env = {
+      HYPERCORE_API: `127.0.0.1:${node.running.apiAddress.port}`,
+      HYPERCORE_DATA_DIR: node.dataDir,
+    };
+    const files = { [`${node.dataDir}/${TOKEN_FILE}`]: "root" };
+    const { code, out, err } = await runCli(line.split(" "), { env, files, cwd: `${dir}/shop` });
+    assert.equal(code, expected, out + err);
+    return out + err;
+  };
+  const write = (text: string) => Deno.writeTextFileSync(`${dir}/shop/users`, text);
+  Deno.mkdirSync(`${dir}/shop`);
+  write("ann mallory");
+  const single = { image: "web:1", healthcheck: { test: ["CMD", "true"] }, volumes: ["./users:/users:ro"] };
+  const services = {
+    single,
+    pool: { ...single, deploy: { replicas: 2 } },
+    guard: { ...single, deploy: { mode: "global" } },
+  };
+  Deno.writeTextFileSync(`${dir}/shop/compose.yaml`, JSON.stringify({ services }));
+  await cli("up");
+
+  await step("of a service with several replicas, and of a global service", async () => {
+    for (const service of ["pool", "guard"]) {
+      write(`ann of ${service}`);
+      await cli(`restart ${service}`);
+      assert.deepEqual(given.splice(0).sort(), [`n1 ann of ${service}`, `n2 ann of ${service}`]);
+    }
+  });
+
+  await step("away from the home node, whichever node gets the command", async () => {
+    await cli("move single --to n2 --min-uptime 0s");
+    write("bob");
+    await cli("restart shop/single", { node: nodes[1] });
+    write("cyd");
+    await cli("restart shop/single.1");
+    assert.deepEqual(given.splice(0), ["n2 bob", "n2 cyd"]);
+  });
+
+  await step("or fails before it stops anything, if the file has outgrown its copy", async () => {
+    write("x".repeat(MAX_CONTENT_BYTES + 1));
+    for (const service of Object.keys(services)) {
+      assert.match(
+        await cli(`restart ${service}`, { code: 1 }),
+        /shop\/users has outgrown[^]*hypercore\s+up/,
+      );
+    }
+    assert.deepEqual(given, []);
+  });
 });

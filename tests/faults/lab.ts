@@ -18,6 +18,7 @@ import { type Listed, type Model, nodeName, type NodeView, type Observation, typ
 import type { Action } from "./schedule.ts";
 import type { ServiceName } from "./service.ts";
 import { Services } from "./services.ts";
+import { SingleWorker } from "./single_worker.ts";
 
 const CLUSTER = "cluster.services.api.ClusterService";
 /** Time that a moved workload must run on its new node, milliseconds. Short, so that a round has many moves. */
@@ -59,6 +60,7 @@ export interface LabOptions {
 /** A cluster with workloads and services, on which actions are performed. */
 export class Lab implements AsyncDisposable {
   readonly services: Services;
+  readonly worker: SingleWorker;
   readonly machines: Machines;
   readonly builds?: MixedBuilds;
   readonly #log: (text: string) => void;
@@ -78,6 +80,7 @@ export class Lab implements AsyncDisposable {
     this.builds = builds;
     this.#log = log;
     this.services = new Services(machines, { names: size.services, path, dir, log });
+    this.worker = new SingleWorker(machines, log);
   }
 
   static async start(model: Model, options: LabOptions): Promise<Lab> {
@@ -189,7 +192,7 @@ export class Lab implements AsyncDisposable {
     for (const agent of agents) {
       for (const id of new Set(agent.shimIds())) copies.set(id, [...copies.get(id) ?? [], agent.name]);
     }
-    const others = this.services.ids;
+    const others = this.services.ids.concat(this.worker.id ?? []);
     for (const id of others) copies.delete(id);
     return { copies, views: await Promise.all(agents.map((agent) => view(agent, { ids, others }))) };
   }
@@ -200,6 +203,7 @@ export class Lab implements AsyncDisposable {
       await this.#stop({ kind: "stop", workload, via: this.machines.indexes[0] });
     }
     await this.retry();
+    await this.worker.remove();
   }
 
   /**
@@ -207,7 +211,7 @@ export class Lab implements AsyncDisposable {
    * and so on.
    */
   async residue(): Promise<Record<string, string>> {
-    const ids = [...this.model.stopped.values()];
+    const ids = [...this.model.stopped.values()].concat(this.worker.id ?? []);
     const all = await Promise.all(this.machines.agents.map(async (agent) => {
       const { agentFds: _, containerdFds: __, snapshots, ...rest } = await residueOf(agent, ids);
       // The disks of replaced copies are kept for a day, by design.
@@ -227,6 +231,7 @@ export class Lab implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     await using _machines = this.machines;
+    this.worker[Symbol.dispose]();
     await this.services[Symbol.asyncDispose]();
   }
 

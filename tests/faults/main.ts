@@ -3,6 +3,7 @@ import { resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { seededRandom } from "../../gossip/random.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import type { Lab } from "./lab.ts";
 import { PATH_CHOICES } from "./mirrors/paths.ts";
 import { EARLIER_BUILD, MixedBuilds } from "./mixed_builds.ts";
 import { outageTable } from "./outages.ts";
@@ -41,7 +42,7 @@ async function main(): Promise<number> {
   });
   if (signal.aborted) return 1;
   const run = new FaultRun({ seed, size, builds, path, dir, signal, goesOn: true, print: console.log });
-  await run.around(() => playRounds(run, plan)).catch((error) => {
+  await run.around((lab) => playRounds(run, { ...plan, lab })).catch((error) => {
     console.error(error);
     run.violations.push(`Cannot start or remove the cluster: ${reasonOf(error)}`);
   });
@@ -94,7 +95,10 @@ function readPlan() {
   };
 }
 
-async function playRounds(run: FaultRun, { seed, minutes, kinds, isMixed, size }: Plan): Promise<void> {
+async function playRounds(
+  run: FaultRun,
+  { seed, minutes, kinds, isMixed, size, lab }: Plan & { lab: Lab },
+): Promise<void> {
   const beganMs = performance.now();
   if (kinds.includes(ROLLING_UPGRADE)) {
     await run.playKind(ROLLING_UPGRADE, seededRandom(seed));
@@ -107,6 +111,8 @@ async function playRounds(run: FaultRun, { seed, minutes, kinds, isMixed, size }
       play: (stage) => stage.blackOut(() => 0),
     });
   }
+  // A single worker has a lease only once all nodes are upgraded.
+  if (!isMixed) await lab.worker.start();
   let turn = 0;
   for (const { kind, pass, random } of deal(kinds.filter((kind) => kind !== ROLLING_UPGRADE), seed)) {
     if (minutes === undefined ? pass > 0 : performance.now() - beganMs > minutes * 60_000) return;

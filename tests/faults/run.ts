@@ -122,6 +122,7 @@ export class FaultRun {
       steps: [],
       play: async (stage) => {
         await services.arrange({ guests, postgres, isUpgraded });
+        await this.#lab.worker.follow(services.get("postgres").node);
         await untilArranged(stage, { ...postgres, isUpgraded });
         if (!kind.isEarly && this.rounds.length % DELETE_EVERY === 0) await leaveDeletedFile(stage);
       },
@@ -200,7 +201,7 @@ export class FaultRun {
     if (stage.faults > 0) this.#log("every fault has ended");
     const hasConverged = await this.#converge(), outages = services.outages(beganMs, stage.health);
     if (hasConverged) this.#report(services.checkEnds(stage.health));
-    this.#report(services.checkHistories());
+    this.#report([...services.checkHistories(), ...this.#lab.worker.takeOverlaps()]);
     if (this.violations.length > known) {
       await services.save(`round-${this.rounds.length + 1}`);
       if (!goesOn) throw new Error("the run ends at its first violation");
@@ -224,7 +225,7 @@ export class FaultRun {
     });
     return await this.#until(async () => {
       await this.#reviveAgents();
-      const open = await lab.services.check(endedMs);
+      const open = [...await lab.services.check(endedMs), ...lab.worker.check()];
       if (open.length > 0) return open;
       const observation = await lab.observe(), found = this.#model.check(observation);
       if (found.length === 0) this.#model.settle(observation);

@@ -67,6 +67,7 @@ function actionOf(
       "public_ports",
       "pull_policy",
       "pull_refresh_seconds",
+      "sent_mounts",
       "start_first",
       "stop_first",
       "update_parallelism",
@@ -131,6 +132,9 @@ function settingsOf(service: Service): Record<string, string> {
     if (!isOmitted && !name.startsWith("declared_")) settings[name] = textOf(value);
   }
   if (service.template.backup !== undefined) settings.backup = backupText(service.template.backup);
+  if ("sent_mounts" in settings) {
+    settings.sent_mounts = service.sentMounts.map(({ home, source }) => `${home}:${source}`).join(" ");
+  }
   if ("private_labels" in settings) {
     settings.private_labels = JSON.stringify(Object.entries(service.privateLabels).sort());
   }
@@ -255,7 +259,7 @@ function declared({ services }: AppRevision): ServiceRelease[] {
       volumeCopies: declaredCopies(service),
       volumeMinCopies: declaredMinCopies(service),
     };
-    const settings = { ...service, template, isListed: undefined, exitIsFinal: false };
+    const settings = { ...service, template, isListed: undefined, exitIsFinal: false, sentMounts: [] };
     return { ...release, replicaIds: [], nodes: [], service: settings };
   });
 }

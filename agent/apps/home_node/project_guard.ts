@@ -70,7 +70,8 @@ export class ProjectGuard {
       exists: existsSync,
     });
     if (problem !== undefined) throw cannot(action, "precondition", problem);
-    if (home !== undefined || trustsTokens !== undefined || given?.volumes.length) {
+    const readsPaths = services.some(({ sentMounts }) => sentMounts.length > 0);
+    if (home !== undefined || trustsTokens !== undefined || given?.volumes.length || readsPaths) {
       requireRoot(client, action);
     }
     // Reject a directory that was checked out for another application. Deploying under the directory's

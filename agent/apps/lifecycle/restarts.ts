@@ -1,9 +1,11 @@
+import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
 import { setsLockKey } from "../../scheduling/moves/set_moves.ts";
 import { type Locks, waitForLock } from "../../cluster/state/locks.ts";
-import { preferredHome } from "../../spec/home/home_paths.ts";
+import { sourcesOfCopies } from "../../spec/home/home_paths.ts";
 import { checkHostRole } from "../../spec/host/host_privileges.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
@@ -13,6 +15,7 @@ import type { ChangeOptions } from "../changes/types.ts";
 import { findService } from "../changes/current.ts";
 import type { AppLocks } from "../store/app_locks.ts";
 import type { DataImages } from "../versions/data_images.ts";
+import { appliesEdits } from "../stored_copies/current_files.ts";
 import type { StoredCopies } from "../stored_copies/stored_copies.ts";
 import { notFound, notReceived } from "../validation/check_application.ts";
 import { requireCurrentVolumes } from "../managed_directories/app_directories.ts";
@@ -32,6 +35,7 @@ import type { ReplicaStops } from "./replica_stops.ts";
 const POLL_MS = 250;
 
 export interface RestartsOptions extends RolloutSources {
+  core: Pick<ClusterCore, "replicas" | "nodes">;
   changes: Pick<AppChanges, "rerun">;
   replicaStops: Pick<ReplicaStops, "control">;
   dataImages: Pick<DataImages, "requireNamed">;
@@ -92,9 +96,10 @@ export class Restarts {
     // Wait until the rules for published ports are installed, because the client may connect at once.
     await manager.syncRoutes();
     const key = store.rollout(application)?.value.serving ?? "";
-    const problems = problemsOf(store.revisions.get(application, key)?.services ?? [], this.#observe(run));
+    const releases = store.revisions.get(application, key)?.services ?? [];
+    const problems = problemsOf(releases, this.#observe(run));
     const warnings = problem === undefined
-      ? [...problems.map(({ text }) => text), ...this.#unseenEdits(run), ...unstored]
+      ? [...problems.map(({ text }) => text), ...this.#unseenEdits(releases, run), ...unstored]
       : [];
     yield { event: { case: "outcome", value: { revision: BigInt(numberOf(key)), problem, warnings } } };
   }
@@ -109,16 +114,21 @@ export class Restarts {
     });
   }
 
-  /**
-   * Returns a warning for each restarted replica that runs with copies of its project's files, away from the
-   * home node. Users often restart to apply an edit, which such a replica does not see.
-   */
-  #unseenEdits(run: Run): string[] {
-    return [...this.#observe(run).instances].flatMap(([id, { nodeName, workload: { sourceRequest } }]) => {
-      const home = sourceRequest && preferredHome(sourceRequest);
-      if (!run.generations.has(id) || home === undefined || home === nodeName) return [];
-      const { service } = sourceRequest!.replica!;
-      return `"${service}" runs on ${nodeName} with a copy of its files; to apply the edits since it left ${home}, run "hypercore up" there`;
+  /** Returns a warning for each path whose edits a restarted replica cannot have got. Users often restart to apply an edit. */
+  #unseenEdits(releases: readonly ServiceRelease[], run: Run): string[] {
+    const { instances } = this.#observe(run);
+    const able = this.#options.core.nodes().filter(appliesEdits).map(({ name }) => name);
+    return releases.flatMap(({ service, replicaIds }) => {
+      const nodes = replicaIds.filter((id) => run.generations.has(id)).flatMap((id) =>
+        instances.get(id)?.nodeName ?? []
+      );
+      return sourcesOfCopies(service).flatMap(({ source, target, home }) => {
+        const unable = [home, ...nodes].find((name) => !able.includes(name));
+        const isSmall = service.template.files.some((file) => file.target === target);
+        if (nodes.length === 0 || (isSmall && unable === undefined)) return [];
+        const reason = isSmall ? `${unable} is unreachable or runs an earlier release` : "the path is large";
+        return `"${service.name}" has kept its copy of ${source}, because ${reason}; to apply edits, run "hypercore up" on ${home}`;
+      });
     });
   }
 

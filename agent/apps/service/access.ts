@@ -108,7 +108,7 @@ export function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         ...all("free", "name replicas isDisabled isGlobal stopFirst startFirst sticky externalVolumes"),
         ...all("free", "declaredCopies declaredMinCopies declaredReplicas"),
         ...all("free", "excludedFolders privateLabels volumesFrom"),
-        ...all("refused", "isListed exitIsFinal"),
+        ...all("refused", "isListed exitIsFinal sentMounts"),
       }),
       // The project's files are stored with a deployment. A token with a limited scope may send any values in
       // these fields, because only the command `checkout` reads them, and that command treats them as

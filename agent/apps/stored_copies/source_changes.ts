@@ -154,7 +154,13 @@ function withChangedServices(
 ): AppRevision {
   let isChanged = false;
   const changed = (service: Service) => {
-    const template = withSources(service.template, changesOf(service.name));
+    const changes = changesOf(service.name);
+    const sent = { ...service.template, mounts: service.sentMounts };
+    const { files } = withSources(sent, changes);
+    const template = withSources(
+      files === sent.files ? service.template : { ...service.template, files },
+      changes,
+    );
     isChanged ||= template !== service.template;
     return { ...service, template };
   };

@@ -18,7 +18,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
 import type { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
 import { releasing } from "../../cluster/state/locks.ts";
-import { copiedMounts } from "../../spec/home/home_paths.ts";
+import { copiedMounts, sourcesOfCopies } from "../../spec/home/home_paths.ts";
 import type { SourceEdit } from "../../spec/home/source_changes.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { AppGarbage } from "../store/app_garbage.ts";
@@ -43,7 +43,8 @@ export interface StoredCopiesOptions extends SourceChangesOptions {
 
 /** A replica's bind mount on this node, for which other nodes get a copy. */
 interface CopiedPath {
-  workload: Workload;
+  /** Absent if no replica on this node mounts the path, because all have copies. */
+  workload?: Workload;
   service: string;
   mount: Mount;
   /** The template of the replica's service, from which a failover starts the replica. */
@@ -75,11 +76,12 @@ export class StoredCopies implements AsyncDisposable {
 
   /**
    * Stores the current files of an application's paths on this node, if they were edited. Throws if there are
-   * edits that cannot be stored.
+   * edits that cannot be stored. Covers the paths that replicas mount here, and all those of `service`.
    */
-  async update(application: string): Promise<void> {
-    if (this.#pathsOf(application).length === 0) return;
-    await this.#turns.run(application, () => this.#update(application), { signal: this.#closing.signal });
+  async update(application: string, service?: string): Promise<void> {
+    if (this.#pathsOf(application, service).length === 0) return;
+    const { signal } = this.#closing;
+    await this.#turns.run(application, () => this.#update(application, service), { signal });
   }
 
   /** Does not wait for an update, because the file system of a path may hang. */
@@ -110,7 +112,7 @@ export class StoredCopies implements AsyncDisposable {
       const paths = this.#pathsOf(application);
       const entries = await Promise.all([...new Set(paths.map(({ mount }) => mount.source))].map(metadataAt));
       // A new replica or revision may have older copies, even though the files have not changed.
-      const users = [store.rollout(application)?.value.phase, paths.map(({ workload }) => workload.id)];
+      const users = [store.rollout(application)?.value.phase, paths.map(({ workload }) => workload?.id)];
       const state = JSON.stringify([store.record(application)?.revision, users, entries]);
       if (!watch.isDue(state, entries.flat().length)) return;
       await this.#update(application);
@@ -119,9 +121,9 @@ export class StoredCopies implements AsyncDisposable {
     await this.#turns.run(application, look).catch((error) => this.#report(application, reasonOf(error)));
   }
 
-  async #update(application: string): Promise<void> {
-    await this.#storeEdits(application).catch((error) => {
-      this.#report(application, reasonOf(error));
+  async #update(application: string, service?: string): Promise<void> {
+    await this.#storeEdits(application, service).catch((error) => {
+      if (service === undefined) this.#report(application, reasonOf(error));
       throw error;
     });
     this.#report(application, undefined);
@@ -141,11 +143,12 @@ export class StoredCopies implements AsyncDisposable {
     }
   }
 
-  async #storeEdits(application: string): Promise<void> {
+  async #storeEdits(application: string, service: string | undefined): Promise<void> {
     const { nodeId, locks, garbage } = this.#options;
     const { signal } = this.#closing;
     const action = `store the edited files of "${application}"`;
-    if ((await this.#editedPaths(application, smallContent)).length === 0) return;
+    const paths = () => this.#pathsOf(application, service);
+    if ((await this.#editedPaths(paths(), smallContent)).length === 0) return;
     signal.throwIfAborted();
     // Delete the copies that the previous update has replaced. Until now, other nodes may have needed them.
     await garbage.collect(application);
@@ -153,7 +156,7 @@ export class StoredCopies implements AsyncDisposable {
     await using _lock = releasing(lock, nodeId);
     // Look again, because taking the lock has fetched the application's latest records.
     const settling = { read: smallContent, pause: () => sleep(SETTLE_MS, signal) };
-    const edited = await this.#editedPaths(application, (path) => readSettled(path, settling));
+    const edited = await this.#editedPaths(paths(), (path) => readSettled(path, settling));
     await this.#store(application, { edited, action }).catch((error) => {
       if (!(error instanceof RuntimeError) || error.code !== "exhausted") throw error;
       return this.#store(application, {
@@ -177,8 +180,14 @@ export class StoredCopies implements AsyncDisposable {
     const value = store.revisions.get(application, key);
     if (value === undefined) throw cannot(action, "unavailable", "this node lacks its latest revision");
     const contents = new Map<string, Content>();
-    const changes = edited.map(({ service, mount, content }): SourceEdit => {
+    const changes = edited.map(({ workload, template, service, mount, content }): SourceEdit => {
       const change = { service, mount, path: mount.source };
+      const before = template.files.find(({ target }) => target === mount.target);
+      if (workload === undefined && content?.isDirectory !== before?.isDirectory) {
+        const reason =
+          `${mount.source} has outgrown its copy or has changed its type; run "hypercore up" on ${mount.home}`;
+        throw cannot(action, "precondition", reason);
+      }
       if (content === undefined) return { ...change, pins: true };
       const { data, access, isDirectory } = content;
       const digest = editDigest(data);
@@ -187,13 +196,16 @@ export class StoredCopies implements AsyncDisposable {
       const copy = create(ContentFileSchema, { record, target: mount.target, ...access, isDirectory });
       return { ...change, copy };
     });
-    await applySourceChanges({ application, changes, contents: [...contents.values()] }, {
-      ...this.#options,
-      action,
-      desired: { key, value },
-      // The controller of a rollout writes the revisions too, so they must wait for the next update.
-      keepsRevisions: outcomeOf(application, key, store) === undefined,
-    });
+    await applySourceChanges(
+      { application, changes, contents: [...contents.values()] },
+      {
+        ...this.#options,
+        action,
+        desired: { key, value },
+        // The controller of a rollout writes the revisions too, so they must wait for the next update.
+        keepsRevisions: outcomeOf(application, key, store) === undefined,
+      },
+    );
     for (const { service, path } of changes.filter(({ pins }) => pins)) {
       log.warn("a service stays on this node, because an edited path cannot be copied", {
         application,
@@ -203,15 +215,17 @@ export class StoredCopies implements AsyncDisposable {
     }
   }
 
-  async #editedPaths(application: string, read: typeof smallContent): Promise<EditedPath[]> {
-    const bySource = Map.groupBy(this.#pathsOf(application), ({ mount }) => mount.source);
+  async #editedPaths(all: readonly CopiedPath[], read: typeof smallContent): Promise<EditedPath[]> {
+    const bySource = Map.groupBy(all, ({ mount }) => mount.source);
     const edited = await Promise.all(Array.from(bySource, async ([source, paths]) => {
       if (!await this.#isPresent(source)) return [];
       const content = await read(source);
       // A path that has vanished meanwhile was read as an empty directory.
       if (!await this.#isPresent(source)) return [];
       const isStale = ({ workload, template, mount }: CopiedPath) =>
-        [workload.record.request, template].some((request) => !this.#hasCopy(request, { mount, content }));
+        [workload?.record.request ?? template, template].some((request) =>
+          !this.#hasCopy(request, { mount, content })
+        );
       return paths.filter(isStale).map((each) => ({
         ...each,
         content: each.mayBeCopied ? content : undefined,
@@ -241,23 +255,44 @@ export class StoredCopies implements AsyncDisposable {
       stored?.length === data.length && stored.every((byte, at) => byte === data[at]);
   }
 
-  #pathsOf(application: string): CopiedPath[] {
-    const { manager, store, nodeName } = this.#options;
+  #pathsOf(application: string, name?: string): CopiedPath[] {
+    const { store, nodeName } = this.#options;
     if (store.record(application)?.isRemoving !== false) return [];
+    const mounted = this.#mountedPaths(application);
+    const service = store.desiredReleases(application).find((each) => each.service.name === name)?.service;
+    if (service === undefined) return mounted;
+    const { template, sentMounts } = service;
+    const unmounted = sourcesOfCopies(service).filter((mount) =>
+      mount.home === nodeName && template.files.some(({ target }) => target === mount.target) &&
+      (sentMounts.includes(mount) || this.#mayBeCopied(application, mount)) &&
+      !mounted.some((each) => each.service === name && each.mount.target === mount.target)
+    );
+    return [
+      ...mounted,
+      ...unmounted.map((mount) => ({ service: service.name, mount, template, mayBeCopied: true })),
+    ];
+  }
+
+  #mayBeCopied(application: string, { source }: Mount): boolean {
+    const { store, nodeName } = this.#options;
+    const deployed = store.directories.get(application).rootMounts.map(({ mount }) => mount!);
+    return copiedMounts({ mounts: deployed }, nodeName).some((each) => each.source === source);
+  }
+
+  #mountedPaths(application: string): CopiedPath[] {
+    const { manager, store, nodeName } = this.#options;
     return manager.list().filter(({ spec }) => spec.replica?.application === application).flatMap(
       (workload) => {
         const { service } = workload.spec.replica!;
         const mounts = copiedMounts(workload.record.request, nodeName);
         const template = mounts.length === 0 ? undefined : store.templateOf(application, workload.id);
         if (template === undefined || !workload.record.isComplete) return [];
-        const deployed = store.directories.get(application).rootMounts.map(({ mount }) => mount!);
-        const allowed = copiedMounts({ mounts: deployed }, nodeName).map(({ source }) => source);
         return mounts.map((mount) => ({
           workload,
           service,
           mount,
           template,
-          mayBeCopied: allowed.includes(mount.source),
+          mayBeCopied: this.#mayBeCopied(application, mount),
         }));
       },
     );

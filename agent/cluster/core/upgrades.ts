@@ -5,6 +5,10 @@ import { TAG } from "./tags.ts";
 
 /** The feature level from which a controller counts databases as data, and applies `start-first` to volumes. */
 export const UPDATE_ORDER_LEVEL = 3;
+/** The feature level from which a node holds, and votes on, the leases of single workers. */
+export const WORKER_LEASES_LEVEL = 3;
+/** The feature level from which a restart gives a replica the current copies of its project's files. */
+export const RESTART_EDITS_LEVEL = 3;
 
 /** Returns the feature level that a node announces in its tags; 0 for release 0.4.0. */
 export function featureLevelOf(tags: Readonly<Record<string, string>>): number {

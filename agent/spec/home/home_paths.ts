@@ -5,6 +5,7 @@
  */
 
 import type { Mount, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isPinned } from "../directories.ts";
 import { invalid } from "../invalid.ts";
 
@@ -53,6 +54,11 @@ export function asRunOn(request: VmSpawnRequest, nodeName: string): VmSpawnReque
  */
 export function awayFromHome(request: VmSpawnRequest): VmSpawnRequest {
   return { ...request, mounts: request.mounts.filter((mount) => !hasCopy(mount)) };
+}
+
+/** Returns the paths of which a service's replicas get copies, either always or away from the home node. */
+export function sourcesOfCopies({ template, sentMounts }: Pick<Service, "template" | "sentMounts">): Mount[] {
+  return [...template.mounts.filter(hasCopy), ...sentMounts];
 }
 
 function hasCopy(mount: Mount): boolean {

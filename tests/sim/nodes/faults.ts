@@ -17,6 +17,7 @@ import type { Machine } from "./machine.ts";
 import { missPingsInDatabaseMoves, missPingsInWebMoves } from "./missed_pings.ts";
 import { between, shuffled } from "./os/random.ts";
 import { OF_SNAPSHOTS } from "./snapshot_faults.ts";
+import { OF_WORKERS } from "./worker_faults.ts";
 import type { Roles, World, WorldOptions } from "./world.ts";
 import { interruptRestores } from "./interrupted_restores.ts";
 
@@ -519,6 +520,7 @@ export const FAULTS = {
   ...OF_AILING_MACHINES,
   ...OF_ELIGIBILITY,
   ...OF_DEPENDENCIES,
+  ...OF_WORKERS,
   ...OF_HOME_NODES,
   ...OF_SNAPSHOTS,
   ...FOR_DAYS,

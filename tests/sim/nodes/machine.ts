@@ -65,6 +65,7 @@ export class Machine extends Host {
   readonly #options: MachineOptions;
   readonly #identity = memoryIdentity();
   #watchdog!: Watchdog;
+  #workerWatchdog!: Watchdog;
   /** Keeps the hop port open, also without the agent. */
   #proxyProcess: Process | undefined;
   #agent: { process: Process; node?: RunningNode } | undefined;
@@ -228,7 +229,9 @@ export class Machine extends Host {
     this.disk.put(`${RANDOM_DIR}/boot_id`, "simulated");
     this.dataPath = new DataPath(this, { network: this.#options.dataPaths, images: this.images });
     this.#watchdog = new Watchdog(this.dataPath, (id) => this.containers.fence(id));
+    this.#workerWatchdog = new Watchdog(this.dataPath, (id) => this.containers.fence(id));
     kernel.run(() => this.#watchdog.start());
+    kernel.run(() => this.#workerWatchdog.start());
     kernel.run(() => setInterval(() => this.#writeHistoryBack(), WRITEBACK_MS));
   }
 
@@ -257,6 +260,7 @@ export class Machine extends Host {
       proxy: this.#openProxy(),
       runtimeCheck: this.runtimeCheck,
       fence: this.#watchdog,
+      workerFence: this.#workerWatchdog,
       ballast: this.#ballast(),
       ownSubnet: await OwnSubnet.open(config, { routes: [], assigned: keys.enrolment?.subnet }),
       crash: () => this.#restartAgent(),

@@ -27,3 +27,13 @@ Deno.test("a database on two copies survives faults of machines, agents and link
     "a service fails over with a dependency that is slow to become healthy",
   ]);
 });
+
+Deno.test("rule 4j: a single worker never runs twice, and is not stopped without need", async () => {
+  await survive(0, [
+    "a worker's machine cannot send",
+    "a worker's agent hangs",
+    "a spawned worker's machine returns after the failover",
+    "a worker loses the majority, and gets it back",
+    "a worker outlasts pauses of the network, and restarts of agents",
+  ]);
+});

@@ -138,6 +138,7 @@ export class World {
       machine.maxFrameBytes = MTU;
       machine.disk.failure = machine.containerd.hangs = undefined;
       machine.severed.clear();
+      machine.unheard.clear();
       Object.assign(machine.disk, { hangs: false, hasMuchData: false, freeBytes: DISK_BYTES / 2 });
       machine.start();
       machine.dataPath.isCutOff = false;

@@ -5,7 +5,12 @@ import {
   VmSpawnRequestSchema,
   type WorkloadState,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type Absence, type FailoverDecision, failoverOf } from "../../../spec/failover.ts";
+import {
+  type Absence,
+  type FailoverDecision,
+  failoverOf,
+  WORKER_FAILOVER_MS,
+} from "../../../spec/failover.ts";
 import { EXPIRED, msUntilExpiry } from "../../../spec/ttl.ts";
 import type { CoreContext } from "../context.ts";
 import { type AwaitedReplica, type DependencyWait, dependencyWait } from "../liveness/dependency_wait.ts";
@@ -372,7 +377,10 @@ export class Failover implements RescheduleView {
     // mirrors of the workload's volumes. That polling should run while other nodes are asked to confirm the
     // failure, not afterwards.
     const isDue = this.unattended.isDue(this.#best(lost.id)!);
-    return this.#isConfirmed(lost) && isDue;
+    // A single worker stays where it is if its node comes back while it still holds the worker's lease.
+    const heardMs = this.#context.table.get(lost.from)?.lastAliveMs ?? -Infinity;
+    const isLeased = this.#best(lost.id)!.state.isSingleWorker && nowMs < heardMs + WORKER_FAILOVER_MS;
+    return this.#isConfirmed(lost) && isDue && !isLeased;
   }
 
   /**

@@ -112,6 +112,20 @@ export function useCopies(project: ComposeApplication, plan: CopyPlan): void {
   project.notes = [...project.notes, ...plan.mounts.flatMap(({ note }) => note ?? [])];
 }
 
+/** Tells the cluster which paths of the node `home` the read-only copies come from, so that `restart` applies edits. */
+export function noteSentMounts(
+  { application }: ComposeApplication,
+  { rows, home }: { rows: readonly PathRow[]; home: string },
+): void {
+  for (const service of application.services) {
+    service.sentMounts = rows.filter(({ kind }) => kind === "sent").flatMap(({ facts, mounts }) =>
+      mounts.filter((each) => each.service === service.name).map(({ target }) =>
+        create(MountSchema, { type: "bind", source: facts!.realPath, target, readOnly: true, home })
+      )
+    );
+  }
+}
+
 /**
  * Returns the external accesses of a deployment that sends copies. The project's paths then count as local
  * files that the CLI reads, and not as host directories of a node.

@@ -32,7 +32,7 @@ import {
 import { refuseSecondName } from "./second_name.ts";
 import { sharingParagraph, useSharedDirectories } from "./shared_directories.ts";
 import { useSharedVolumes } from "./shared_volumes.ts";
-import { accessesOfCopies, type CopyPlan, planCopies, useCopies } from "./copies.ts";
+import { accessesOfCopies, type CopyPlan, noteSentMounts, planCopies, useCopies } from "./copies.ts";
 import { planSeeding, type SeededPath } from "./seeded.ts";
 import { planKeptMounts } from "./kept.ts";
 import type { SentImage } from "./sent_image.ts";
@@ -162,7 +162,8 @@ async function useRows(
   const images = [...new Set(needed.flatMap(({ image }) => image ?? []))];
   const unseeded = await planSeeding(needed.flatMap(({ seeded }) => seeded ?? []), mounting);
   useCopies(project, copies);
-  if (!mounting.isInPlace) project.reaches = accessesOfCopies(rows, project);
+  if (mounting.isInPlace) noteSentMounts(project, { rows, home: known.node });
+  else project.reaches = accessesOfCopies(rows, project);
   useSharedVolumes(mounting);
   openRestrictedDevices(mounting);
   const grants = planGrants(mounting);

@@ -25,6 +25,8 @@ export class Host {
   maxFrameBytes = MTU;
   /** Machines with which it can exchange no packets. */
   readonly severed = new Set<Host>();
+  /** Machines whose packets it does not receive, although they get its own. */
+  readonly unheard = new Set<Host>();
   /** By how much its system clock is ahead, in whole milliseconds. */
   clockOffsetMs = 0;
   /** Listeners by port. */
@@ -75,6 +77,7 @@ export class Host {
     const frameBytes = Math.min(MTU, HEADER_BYTES + dataBytes);
     if (to !== this && frameBytes > Math.min(this.maxFrameBytes, to.maxFrameBytes)) return false;
     if (!this.kernel || !to.kernel || this.severed.has(to) || to.severed.has(this)) return false;
+    if (to.unheard.has(this)) return false;
     return to === this || Math.random() < (1 - this.loss) * (1 - to.loss);
   }
 
