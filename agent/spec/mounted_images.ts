@@ -3,9 +3,9 @@
  * record. Its files become the only layer of an OCI image, which nodes share like a built image.
  */
 
-import { createHash } from "node:crypto";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { BUILT_REGISTRY } from "../../runtime/image/reference.ts";
+import { sha256Hex } from "../../runtime/lib/digests.ts";
 
 export { IMAGE_ENTRY } from "../../runtime/volumes/names.ts";
 
@@ -17,9 +17,7 @@ export type ImageVersion = Pick<VmSpawnRequest, "imageRef" | "imageDigest">;
  * name of a service's built image, because it contains a dot and service names do not.
  */
 export function sentImage(application: string, path: string): string {
-  return `${BUILT_REGISTRY}/${application}/files.${
-    createHash("sha256").update(path).digest("hex").slice(0, 12)
-  }`;
+  return `${BUILT_REGISTRY}/${application}/files.${sha256Hex(path).slice(0, 12)}`;
 }
 
 /**

@@ -1,9 +1,9 @@
-import { createHash } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
 import { MAX_CONTENT_BYTES, MAX_CONTENTS } from "../../agent/apps/core/limits.ts";
 import { type ContentFile, ContentFileSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type Content, ContentSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { FileAccess } from "../../agent/apps/stored_copies/path_contents.ts";
+import { sha256Hex } from "../../runtime/lib/digests.ts";
 import { MAX_CONTENTS_BYTES } from "./limits.ts";
 
 /** Collects the file contents that are sent with an application, deduplicated by digest. */
@@ -29,7 +29,7 @@ export class Contents {
    */
   add(data: Uint8Array, target: { path: string; access: FileAccess; isDirectory: boolean }): ContentFile {
     if (data.length > MAX_CONTENT_BYTES) throw new Error(`it has more than ${MAX_CONTENT_BYTES} bytes`);
-    const digest = createHash("sha256").update(data).digest("hex").slice(0, 32);
+    const digest = sha256Hex(data).slice(0, 32);
     if (!this.#contents.has(digest)) {
       if (this.#contents.size === MAX_CONTENTS) {
         throw new Error(`the application has more than ${MAX_CONTENTS} files`);

@@ -1,4 +1,3 @@
-import { createHash } from "node:crypto";
 import { requestedSecrets } from "../../agent/cluster/secrets/requested_secrets.ts";
 import { weakerContainment } from "../../agent/spec/host/weaker_containment.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -6,6 +5,7 @@ import type { ReadService } from "./dependencies.ts";
 import type { AccessCollector } from "./external_access.ts";
 import type { ExternalAccess } from "./types.ts";
 import { isPublicPath } from "../../agent/spec/mounts.ts";
+import { sha256Hex } from "../../runtime/lib/digests.ts";
 
 /**
  * Records which resources of the cluster and of nodes the services use outside their application. Looks only
@@ -48,7 +48,7 @@ function* usesOf(template: VmSpawnRequest): Generator<[kind: ExternalAccess["kin
   // Identify a seccomp profile by its checksum, so that a changed profile needs new consent.
   const seccomp = ["", "unconfined"].includes(template.seccomp)
     ? template.seccomp
-    : `sha256:${createHash("sha256").update(template.seccomp).digest("hex").slice(0, 32)}`;
+    : `sha256:${sha256Hex(template.seccomp).slice(0, 32)}`;
   const kernel = template.runtime?.options.kernel;
   if (kernel !== undefined) yield ["privilege", `kernel ${JSON.stringify(kernel)}`];
   // Report every setting of the service that weakens its isolation. `weakerContainment` returns only the

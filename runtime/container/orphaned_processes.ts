@@ -1,9 +1,9 @@
-import { createHash } from "node:crypto";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { cgroupHierarchies, removeCgroup } from "../kernel/cgroups.ts";
 import { hasEnded, readIfThere } from "../kernel/kernel_files.ts";
 import { sleep } from "../lib/async.ts";
 import { signalProcess } from "../lib/command.ts";
+import { sha256Hex } from "../lib/digests.ts";
 import { directories, exists, isDirectory, removeAll } from "../lib/files.ts";
 import { BACKUP_CGROUP } from "../lib/mounts.ts";
 import { killIfFrozen } from "./frozen.ts";
@@ -83,7 +83,7 @@ async function removeShimSocket(owner: ProcessOwner["client"], id: string): Prom
 
 /** Returns the socket path of a container's shim. */
 export function shimSocket(owner: ProcessOwner["client"], id: string): string {
-  const name = createHash("sha256").update(`${owner.socket}/${owner.namespace}/${id}`).digest("hex");
+  const name = sha256Hex(`${owner.socket}/${owner.namespace}/${id}`);
   return `${SHIM_SOCKET_DIR}/${name}`;
 }
 

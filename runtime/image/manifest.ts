@@ -1,4 +1,4 @@
-import { createHash } from "node:crypto";
+import { sha256Hex } from "../lib/digests.ts";
 import { cannot } from "../lib/errors.ts";
 import { HOST_ARCHITECTURE, type Platform } from "./platform.ts";
 import type { ImageHealthcheck } from "../contract/images.ts";
@@ -92,7 +92,7 @@ export interface ConfigFile {
 
 /** Returns the digest of content, `sha256:<hex>`. */
 export function digestOf(bytes: Uint8Array): string {
-  return `sha256:${createHash("sha256").update(bytes).digest("hex")}`;
+  return `sha256:${sha256Hex(bytes)}`;
 }
 
 /** Reports whether an `artifactType` denotes a container image. */

@@ -1,8 +1,9 @@
 import { Buffer } from "node:buffer";
-import { createHash, type KeyObject } from "node:crypto";
+import type { KeyObject } from "node:crypto";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
 import { AbortScope } from "../lib/async.ts";
+import { sha256Hex } from "../lib/digests.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { Endpoint } from "./endpoints.ts";
 import { type Descriptor, parseIndex, parseLayers } from "./manifest.ts";
@@ -111,7 +112,7 @@ class SignerSearch {
     this.#keys = Object.entries(rule.keys).map(([name, pem]) => {
       const key = parsePublicKey(pem);
       const der = key.export({ type: "spki", format: "der" });
-      return { name, key, id: createHash("sha256").update(der).digest("hex").slice(0, 32) };
+      return { name, key, id: sha256Hex(der).slice(0, 32) };
     });
   }
 
@@ -133,7 +134,7 @@ class SignerSearch {
  * on the repository, because another repository may have the same digest without a signature.
  */
 function labelPrefix({ reference }: SignedImage): string {
-  return `${LABEL}${createHash("sha256").update(repositoryOf(reference)).digest("hex").slice(0, 32)}.`;
+  return `${LABEL}${sha256Hex(repositoryOf(reference)).slice(0, 32)}.`;
 }
 
 async function keptSignatures(

@@ -1,10 +1,10 @@
-import { createHash } from "node:crypto";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { isProcessOf, ownGroupOf } from "../kernel/processes.ts";
 import { anyJson, RUNTIME_PROCESS_TYPE_URL } from "../containerd/any.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import type { ExecOptions } from "../engine.ts";
+import { sha256Hex } from "../lib/digests.ts";
 import { cannot, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { removeAll } from "../lib/files.ts";
 import type { KeyedLock } from "../lib/locks.ts";
@@ -132,16 +132,19 @@ export async function startExec(
   let pid: number;
   try {
     pid = await context.starts.run(id, async () => {
-      await client.tasks.exec({
-        containerId: id,
-        execId,
-        ...paths,
-        // Send a detached process's output to /dev/null. If these paths were left empty, the process's writes
-        // would fail.
-        ...options.isDetached && { stdout: "/dev/null", stderr: "/dev/null" },
-        terminal: tty,
-        spec: anyJson(RUNTIME_PROCESS_TYPE_URL, spec),
-      }, { signal: options.signal });
+      await client.tasks.exec(
+        {
+          containerId: id,
+          execId,
+          ...paths,
+          // Send a detached process's output to /dev/null. If these paths were left empty, the process's writes
+          // would fail.
+          ...options.isDetached && { stdout: "/dev/null", stderr: "/dev/null" },
+          terminal: tty,
+          spec: anyJson(RUNTIME_PROCESS_TYPE_URL, spec),
+        },
+        { signal: options.signal },
+      );
       const { pid } = await client.tasks.start({ containerId: id, execId }, { signal: options.signal });
       await relay?.untilRunning(execId, { pid, signal: options.signal });
       return pid;
@@ -188,7 +191,7 @@ export async function resumeShell(id: string, context: ExecContext): Promise<Exe
  * because another version of the agent may run a different script.
  */
 export function shellKey({ args }: Pick<ExecOptions, "args">): string {
-  return createHash("sha256").update(JSON.stringify(args)).digest("hex");
+  return sha256Hex(JSON.stringify(args));
 }
 
 /**

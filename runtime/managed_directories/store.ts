@@ -1,5 +1,5 @@
-import { createHash } from "node:crypto";
 import { resolve } from "node:path";
+import { sha256Hex } from "../lib/digests.ts";
 import {
   ignoreMissing,
   makeDirectory,
@@ -116,7 +116,7 @@ export class ManagedDirectoryStore {
   /** Returns the id of the managed directory at a path. Different agents on one machine get different ids. */
   idOf(path: string): string {
     return MANAGED_DIRECTORY_PREFIX +
-      createHash("sha256").update(`${this.dataDir}\0${path}`).digest("hex").slice(0, 16);
+      sha256Hex(`${this.dataDir}\0${path}`).slice(0, 16);
   }
 
   /** Returns all managed directories, ordered by path. */

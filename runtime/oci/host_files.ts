@@ -1,6 +1,6 @@
-import { createHash } from "node:crypto";
 import { type ExtraHost, HOST_GATEWAY } from "../engine.ts";
 import { allDone } from "../lib/async.ts";
+import { sha256Hex } from "../lib/digests.ts";
 import { ignoreMissing, readIfExists } from "../lib/files.ts";
 import { writeAll } from "../lib/streams.ts";
 import { containerResolvConf, readHostResolvers, type ResolvConfOptions } from "./resolv_conf.ts";
@@ -66,7 +66,7 @@ export async function renewResolvConf(dir: string, text: string): Promise<void> 
  * edited.
  */
 function withChecksum(text: string): string {
-  const checksum = createHash("sha256").update(text).digest("hex").slice(0, 8);
+  const checksum = sha256Hex(text).slice(0, 8);
   return `# Hypercore keeps this file up to date until it is edited (${checksum}).\n${text}`;
 }
 

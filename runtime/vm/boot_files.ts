@@ -1,6 +1,6 @@
-import { createHash } from "node:crypto";
 import { statSync } from "node:fs";
 import { dirname } from "node:path";
+import { sha256Hex } from "../lib/digests.ts";
 import { directories, makeDirectory, removeAll, writeAtomically } from "../lib/files.ts";
 import { JsonFile } from "../lib/json_file.ts";
 import { buildInitramfs, GUEST_TEXTS } from "./initramfs.ts";
@@ -94,5 +94,5 @@ export function fileIdentity(path: string): string | undefined {
 }
 
 function hash(text: string): string {
-  return createHash("sha256").update(text).digest("hex").slice(0, 16);
+  return sha256Hex(text).slice(0, 16);
 }

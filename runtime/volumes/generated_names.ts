@@ -17,7 +17,7 @@
  *
  * @module
  */
-import { createHash } from "node:crypto";
+import { sha256Hex } from "../lib/digests.ts";
 import { MAX_GENERATED_LENGTH, shortNodeId } from "./names.ts";
 
 const ANONYMOUS = /^[0-9a-f]{12}\..+--anonymous$/;
@@ -183,6 +183,6 @@ function fitted(stem: string, kind = ""): string {
 
 function shortened(text: string, maxLength: number): string {
   if (text.length <= maxLength) return text;
-  const end = `--${createHash("sha256").update(text).digest("hex").slice(0, DIGEST_LENGTH)}`;
+  const end = `--${sha256Hex(text).slice(0, DIGEST_LENGTH)}`;
   return text.slice(0, maxLength - end.length) + end;
 }

@@ -1,9 +1,9 @@
 import { Buffer } from "node:buffer";
-import { createHash } from "node:crypto";
 import { promisify } from "node:util";
 import { gzip } from "node:zlib";
 import { type Context, Hono } from "hono";
 import { moduleUrl } from "../../../runtime/deno/modules.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import type { AccessRule } from "../../rpc/access.ts";
 import type { Principal } from "../../rpc/principal.ts";
 import { type AuthHeaders, authHeaders, bearerOf, type GuardPolicy } from "../guard.ts";
@@ -166,7 +166,7 @@ async function loadPage(path: string): Promise<Page> {
       "content-type": type,
       "content-encoding": "gzip",
       "cache-control": "no-cache",
-      etag: `"${createHash("sha256").update(body).digest("hex").slice(0, 32)}"`,
+      etag: `"${sha256Hex(body).slice(0, 32)}"`,
     },
     body,
   };

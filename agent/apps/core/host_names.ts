@@ -3,10 +3,10 @@
  * docs/explanations/applications.md.
  */
 
-import { createHash } from "node:crypto";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { hasOwnNetwork } from "../../spec/namespaces.ts";
 import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { desiredReplicas, slotIdOf } from "./situation.ts";
 
@@ -68,5 +68,5 @@ export function withHostnames(
 }
 
 function defaultHostname(slotId: string): string {
-  return createHash("sha256").update(slotId).digest("hex").slice(0, DIGITS);
+  return sha256Hex(slotId).slice(0, DIGITS);
 }

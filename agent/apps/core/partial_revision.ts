@@ -8,13 +8,13 @@
  *
  * @module
  */
-import { createHash } from "node:crypto";
 import type {
   AppRevision,
   AppRollout,
   Service,
   ServiceRelease,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { isRunning, isServing } from "../../cluster/core/instances.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { isPartial, numberOf, partialKey } from "../../cluster/core/revision_key.ts";
@@ -109,7 +109,7 @@ export function partialRevision(
       ...rollout,
       serving: partialKey(
         situation.revision,
-        createHash("sha256").update(ids.join()).digest("hex").slice(0, 12),
+        sha256Hex(ids.join()).slice(0, 12),
       ),
       // Mark only the replicas that already exist as serving. The others start later, once the services that
       // they depend on are ready.

@@ -1,7 +1,7 @@
-import { createHash } from "node:crypto";
 import { compileRegExp } from "../../../gossip/regexp.ts";
 import type { Application, Content, Service, TakeOver } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
@@ -212,7 +212,7 @@ function checkGlobal({ template, replicas = 1 }: Service, services: readonly Ser
 
 function checkContents(contents: readonly Content[], refuse: (reason: string) => Error): void {
   for (const { digest, data } of contents) {
-    const actual = createHash("sha256").update(data).digest("hex").slice(0, 32);
+    const actual = sha256Hex(data).slice(0, 32);
     if (digest !== actual) throw refuse(`content "${digest.slice(0, 64)}" has the digest ${actual}`);
     if (data.length > MAX_VALUE_BYTES) {
       throw refuse(`a config or file has ${data.length} bytes, at most ${MAX_VALUE_BYTES}`);

@@ -1,4 +1,4 @@
-import { createHash } from "node:crypto";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import type { Service } from "../../proxy/mod.ts";
 import { claimOf, isProtected, matchesPath, openRule, type PathRule } from "../../proxy/rules/path_rule.ts";
 import { coversDomain } from "../../spec/domain.ts";
@@ -103,7 +103,7 @@ export function protectionsVersion(services: readonly Pick<Service, "id" | "rule
     )
   );
   if (texts.length === 0) return undefined;
-  return createHash("sha256").update([...new Set(texts)].sort().join()).digest("hex").slice(0, 16);
+  return sha256Hex([...new Set(texts)].sort().join()).slice(0, 16);
 }
 
 /**

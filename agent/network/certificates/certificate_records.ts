@@ -1,6 +1,7 @@
 import { Buffer } from "node:buffer";
-import { createHash, createPrivateKey, type KeyObject, X509Certificate } from "node:crypto";
+import { createPrivateKey, type KeyObject, X509Certificate } from "node:crypto";
 import { untilAborted } from "../../../runtime/lib/async.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { create, fromBinary, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
 import {
   type AcmeAccountRecord,
@@ -224,7 +225,7 @@ export class CertificateRecords {
 
 /** Returns the id of an ACME account: a hash of the authority's directory URL and the key id of the external account binding. */
 export function accountId(directory: string, kid = ""): string {
-  return createHash("sha256").update(JSON.stringify([directory, kid])).digest("hex").slice(0, 16);
+  return sha256Hex(JSON.stringify([directory, kid])).slice(0, 16);
 }
 
 type Prefix = typeof CERTIFICATE_PREFIX | typeof ORDER_PREFIX | typeof REQUEST_PREFIX;

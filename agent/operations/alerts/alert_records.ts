@@ -1,6 +1,6 @@
-import { createHash } from "node:crypto";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { TroubleSchema, type Webhook, WebhookSchema } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import type { RecordKey } from "../../cluster/records/core/kinds.ts";
 import type { Alert, Problem } from "./alert_plan.ts";
@@ -43,9 +43,7 @@ export class AlertRecords {
 
   async markReported(alerts: readonly Alert[]): Promise<void> {
     await Promise.all(alerts.map(({ state, ...problem }) => {
-      const key: RecordKey = `${REPORTED}${
-        createHash("sha256").update(identityOf(problem)).digest("hex").slice(0, 32)
-      }`;
+      const key: RecordKey = `${REPORTED}${sha256Hex(identityOf(problem)).slice(0, 32)}`;
       if (state === "resolved") return this.#records.remove(key);
       return this.#records.put(key, toBinary(TroubleSchema, create(TroubleSchema, problem)));
     }));

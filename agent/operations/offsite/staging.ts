@@ -1,4 +1,4 @@
-import { createHash } from "node:crypto";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { removeAll, writeAtomically } from "../../../runtime/lib/files.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { VolumeSource } from "../../storage/backups/backup_pass.ts";
@@ -130,7 +130,7 @@ export class Staging {
 }
 
 function stagingName({ url, recoveryKey }: Target): string {
-  return `offsite@${createHash("sha256").update(`${url}\n${recoveryKey}`).digest("hex").slice(0, 16)}`;
+  return `offsite@${sha256Hex(`${url}\n${recoveryKey}`).slice(0, 16)}`;
 }
 
 /** Reads the list of each volume's newest backup. Returns undefined if the file is missing or damaged. */

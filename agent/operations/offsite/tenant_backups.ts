@@ -1,4 +1,4 @@
-import { createHash } from "node:crypto";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { cannot, wrapError } from "../../../runtime/lib/errors.ts";
 import { scopeKey } from "../../spec/scope_names.ts";
 import type { Coordinator } from "./coordinator.ts";
@@ -21,7 +21,7 @@ export class TenantBackups {
    * volumes of other tenants.
    */
   async backUp(scope: string, signal: AbortSignal): Promise<Error | undefined> {
-    const tenant = createHash("sha256").update(scopeKey(scope)).digest("hex").slice(0, 16);
+    const tenant = sha256Hex(scopeKey(scope)).slice(0, 16);
     const nowMs = this.#nowMs();
     for (const [each, nextMs] of this.#nextMs) if (nextMs <= nowMs) this.#nextMs.delete(each);
     const nextMs = this.#nextMs.get(tenant);

@@ -1,7 +1,7 @@
-import { createHash } from "node:crypto";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { FolderRecordSchema } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { Records } from "../../cluster/records/records.ts";
@@ -103,7 +103,7 @@ export class DirectoryRecords {
     const user = directoryUser(request);
     const paths = pinnedDirectories(request);
     const identity = JSON.stringify(user.owner === "" ? paths : user);
-    const prefix = `${PREFIX}${createHash("sha256").update(identity).digest("hex").slice(0, 32)}@` as const;
+    const prefix = `${PREFIX}${sha256Hex(identity).slice(0, 32)}@` as const;
     const key: RecordKey = `${prefix}${node.id}`;
     const value = toBinary(
       FolderRecordSchema,

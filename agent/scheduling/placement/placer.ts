@@ -1,4 +1,3 @@
-import { createHash } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
 import type { Random } from "../../../gossip/mod.ts";
 import {
@@ -12,6 +11,7 @@ import type { CreateOptions } from "../../../runtime/engine.ts";
 import type { PullProgress } from "../../../runtime/image/mod.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { cannot, isUncertain, RuntimeError, wrapError } from "../../../runtime/lib/errors.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
@@ -537,7 +537,7 @@ function isFinal(error: unknown): boolean {
 
 /** Derives a workload's id from a request id. The result is the same on every node. */
 function idOf(requestId: string): string {
-  return createHash("sha256").update(`hypercore request\n${requestId}`).digest("hex").slice(0, 12);
+  return sha256Hex(`hypercore request\n${requestId}`).slice(0, 12);
 }
 
 function placeRequest(

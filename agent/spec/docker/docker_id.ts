@@ -1,9 +1,9 @@
-import { createHash } from "node:crypto";
 import { slotId } from "../../../runtime/volumes/generated_names.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 
 /** Derives an id in Docker's format from a stable name. */
 export function dockerId(name: string): string {
-  return createHash("sha256").update(name).digest("hex");
+  return sha256Hex(name);
 }
 
 /** Returns the id with which the emulated Docker socket lists a replica number of a service. */

@@ -1,4 +1,4 @@
-import { createHash, randomBytes } from "node:crypto";
+import { randomBytes } from "node:crypto";
 import { create, equals, fromBinary, toBinary } from "@bufbuild/protobuf";
 import {
   type BackupDamage,
@@ -6,6 +6,7 @@ import {
   BackupKeySchema,
   BackupPlaceSchema,
 } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import { NO_VERSION, type Records } from "../../cluster/records/records.ts";
 import type { RecordKey } from "../../cluster/records/core/kinds.ts";
@@ -56,7 +57,7 @@ export class BackupRecords {
     const record = this.#records.get(`${KEY_PREFIX}${volume}`);
     if (record === undefined) return undefined;
     const { password } = fromBinary(BackupKeySchema, this.#records.open(record));
-    const keyId = createHash("sha256").update(password).digest("hex").slice(0, 16);
+    const keyId = sha256Hex(password).slice(0, 16);
     return { repository: `${volume}@${keyId}`, password };
   }
 

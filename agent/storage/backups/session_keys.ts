@@ -10,6 +10,7 @@
  */
 import { Buffer } from "node:buffer";
 import { createHash, randomBytes, scryptSync } from "node:crypto";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { MAX_SESSION_KEYS } from "./limits.ts";
 import type { RepositoryFiles } from "./repository.ts";
 import { encrypt } from "./restic_crypto.ts";
@@ -86,7 +87,7 @@ function createSessionKey(masterKey: string): SessionKey {
   });
   const file = { kdf: "scrypt", ...SCRYPT, salt: salt.toString("base64"), data: data.toString("base64") };
   const content = Buffer.from(JSON.stringify(file));
-  return { password, name: createHash("sha256").update(content).digest("hex"), content };
+  return { password, name: sha256Hex(content), content };
 }
 
 /** Returns a view of a repository in which the session key takes the place of the stored keys. */

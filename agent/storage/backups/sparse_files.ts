@@ -6,8 +6,8 @@
  *
  * @module
  */
-import { createHash } from "node:crypto";
 import type { Command } from "../../../runtime/volumes/sandbox.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { snapshotArgument } from "./repository.ts";
 import script from "./skip_zeros.pl" with { type: "text" };
 
@@ -42,7 +42,7 @@ export async function restoredSize(snapshot: string, read: ReadRepository): Prom
   if (lengthBytes < MIN_COUNTED_BYTES) return lengthBytes;
 
   const find = ["find", "--no-lock", "--json", "--snapshot", id];
-  const zeroBlob = createHash("sha256").update(new Uint8Array(ZERO_BLOB_BYTES)).digest("hex");
+  const zeroBlob = sha256Hex(new Uint8Array(ZERO_BLOB_BYTES));
   const zeroBytesByPath = new Map<string, number>();
   await read(
     [...find, "--blob", zeroBlob],

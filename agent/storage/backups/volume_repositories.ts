@@ -1,4 +1,3 @@
-import { createHash } from "node:crypto";
 import { create, toBinary } from "@bufbuild/protobuf";
 import {
   type BackupCatalog,
@@ -7,6 +6,7 @@ import {
   BackupContextSchema,
   BackupSchema,
 } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -460,5 +460,5 @@ export function choosePlaces(
 
 /** Returns the key under which backup metadata is stored in a catalog. Equal metadata gets the same key. */
 function contextKey(context: BackupContext): string {
-  return createHash("sha256").update(toBinary(BackupContextSchema, context)).digest("hex").slice(0, 16);
+  return sha256Hex(toBinary(BackupContextSchema, context)).slice(0, 16);
 }

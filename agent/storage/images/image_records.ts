@@ -1,7 +1,7 @@
-import { createHash } from "node:crypto";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { isBuilt } from "../../../runtime/image/reference.ts";
 import { type ImageRecord, ImageRecordSchema } from "../../../proto/gen/hypercore/v1/image_pb.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import { parseReference, repositoryOf } from "../../../runtime/image/mod.ts";
 import type { RecordKey } from "../../cluster/records/core/kinds.ts";
@@ -109,5 +109,5 @@ export function versionName(reference: string, digest: string): string {
  * Returns the record key for an image. It contains a hash of the name, because image names can exceed the maximum length of a key.
  */
 export function imageKeyOf(reference: string): RecordKey {
-  return `${IMAGE_PREFIX}${createHash("sha256").update(parseReference(reference).name).digest("hex")}`;
+  return `${IMAGE_PREFIX}${sha256Hex(parseReference(reference).name)}`;
 }

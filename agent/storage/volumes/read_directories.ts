@@ -1,6 +1,6 @@
-import { createHash } from "node:crypto";
 import { posix } from "node:path";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { repeat } from "../../../runtime/lib/repeat.ts";
@@ -119,7 +119,7 @@ export class ReadDirectories implements AsyncDisposable {
     return paths.map((path) => {
       // Include the placement constraints in the key. Services with different constraints run on different
       // nodes, where the same path may be an unrelated directory.
-      const hash = createHash("sha256").update([path, ...request.constraints].join("\n")).digest("hex");
+      const hash = sha256Hex([path, ...request.constraints].join("\n"));
       const key: RecordKey = `${PREFIX}${ownerOf(request)}/${hash.slice(0, 32)}`;
       const value = records.get(key)?.value;
       return { path, key, hasFiles: filled.includes(path), seenOn: value && new TextDecoder().decode(value) };

@@ -1,4 +1,4 @@
-import { createHash, createPublicKey } from "node:crypto";
+import { createPublicKey } from "node:crypto";
 import canonicalize from "canonicalize";
 import {
   type EgressRule,
@@ -6,6 +6,7 @@ import {
   type NetworkRules,
   type PortRange,
 } from "../../../runtime/contract/network_rules.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { canonicalCidr } from "./networks.ts";
 import {
   DEFAULT_SCORING,
@@ -40,7 +41,7 @@ export function convertPolicy(file: PolicyFile, report: Report): Policy {
 
 /** Returns the id of a policy: the SHA-256 digest of the policy's canonical JSON (RFC 8785). */
 export function policyId(file: PolicyFile): string {
-  return `sha256:${createHash("sha256").update(canonicalize(file) as string).digest("hex")}`;
+  return `sha256:${sha256Hex(canonicalize(file) as string)}`;
 }
 
 /** Returns warnings about valid but probably unintended rules. */

@@ -1,4 +1,4 @@
-import { createHash } from "node:crypto";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import {
   type EgressRule,
@@ -64,7 +64,7 @@ export function tightenNetwork(
 }
 
 function named(cluster: Policy, spawn: Policy): Pick<Policy, "id" | "name" | "description"> {
-  const digest = createHash("sha256").update(`${cluster.id}\n${spawn.id}`).digest("hex");
+  const digest = sha256Hex(`${cluster.id}\n${spawn.id}`);
   return {
     id: `sha256:${digest}`,
     name: `${cluster.name}+${spawn.name}`,

@@ -1,4 +1,3 @@
-import { createHash } from "node:crypto";
 import {
   fromBase64,
   type NodeIdentity,
@@ -6,6 +5,7 @@ import {
   SIGNATURE_BYTES,
   verify,
 } from "../beacon/identity.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { canonicalJson, type CanonicalValue, isObject, parseCanonical } from "../../../runtime/lib/json.ts";
 import { type CheckpointBody, parseBody, type ProofBody } from "./body.ts";
 
@@ -32,12 +32,12 @@ export interface CheckpointEntry extends Omit<ProofEntry, "body" | "spec"> {
 
 /** Returns the SHA-256 of a value's canonical JSON, hex. */
 export function hashOf(value: CanonicalValue): string {
-  return createHash("sha256").update(canonicalJson(value)).digest("hex");
+  return sha256Hex(canonicalJson(value));
 }
 
 /** Returns the combined hash `folded`, extended by `hash`: the SHA-256 of the two concatenated hex strings. */
 export function foldHash(folded: string, hash: string): string {
-  return createHash("sha256").update(folded + hash).digest("hex");
+  return sha256Hex(folded + hash);
 }
 
 /** Signs the body of a proof, or of another record. The body's `kind` says which. */

@@ -1,10 +1,10 @@
-import { createHash } from "node:crypto";
 import { once } from "node:events";
 // @ts-types="@types/tar-stream"
 import { pack } from "tar-stream";
 import { type Image, ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 import { readArchive } from "../../../runtime/image/archive.ts";
 import { CHUNK_BYTES, inLargeChunks } from "../../../runtime/lib/chunks.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import type { Api } from "../../client/mod.ts";
 import { CommandError } from "../../exit.ts";
 import type { Interrupt } from "../../interrupt.ts";
@@ -185,7 +185,7 @@ async function arrange(dir: string): Promise<void> {
     if (/^[0-9a-f]{64}$/.test(name)) await Deno.rename(`${dir}/${name}`, `${blobs}/${name}`);
   }
   const manifest = await Deno.readFile(`${dir}/manifest.json`);
-  const hex = createHash("sha256").update(manifest).digest("hex");
+  const hex = sha256Hex(manifest);
   await Deno.rename(`${dir}/manifest.json`, `${blobs}/${hex}`);
   const { mediaType } = JSON.parse(new TextDecoder().decode(manifest));
   const manifests = [{ mediaType, digest: `sha256:${hex}`, size: manifest.length }];

@@ -1,9 +1,9 @@
 import { Buffer } from "node:buffer";
-import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { decodeText } from "../../../runtime/lib/text_files/decode.ts";
 import { CommandError } from "../../exit.ts";
@@ -98,7 +98,7 @@ export async function readContent(path: string, expected?: string): Promise<Cand
   try {
     if (!(await Deno.stat(path)).isFile) throw new Error("it is not a file");
     const bytes = await Deno.readFile(path);
-    const sha256 = createHash("sha256").update(bytes).digest("hex");
+    const sha256 = sha256Hex(bytes);
     if (expected === undefined || sha256 === expected) return { bytes, sha256 };
     throw new Error(`its SHA-256 is ${sha256}, not ${expected}; get the file again`);
   } catch (cause) {

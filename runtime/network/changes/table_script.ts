@@ -3,7 +3,7 @@
  * with the kernel's table.
  */
 
-import { createHash } from "node:crypto";
+import { sha256Hex } from "../../lib/digests.ts";
 
 /** A chain of an nft table. */
 export interface Chain {
@@ -56,7 +56,7 @@ export function contentOf(chains: readonly Chain[]): TableContent {
   const sets = chains.flatMap(({ sets = [] }) => sets);
   return {
     chains: new Map(chains.map(({ name, hook, rules }) => {
-      const digest = createHash("sha256").update(JSON.stringify([name, hook, rules])).digest("hex");
+      const digest = sha256Hex(JSON.stringify([name, hook, rules]));
       return [name, { hook, rules, digest: digest.slice(0, 16) }];
     })),
     sets: new Map(sets.map(({ name, type, elements }) => [name, { type, elements: new Set(elements) }])),

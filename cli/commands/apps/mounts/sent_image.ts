@@ -8,6 +8,7 @@ import { IMAGE_ENTRY } from "../../../../agent/spec/mounted_images.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { tarOf } from "../../../../runtime/lib/tar_writer.ts";
 import { nextTurn } from "../../../../runtime/lib/async.ts";
+import { sha256Hex } from "../../../../runtime/lib/digests.ts";
 import { printable } from "../../../output/mod.ts";
 import type { SendOptions } from "../../images/send_images.ts";
 import { archiveOf, entriesAt } from "../../../../agent/apps/stored_copies/path_contents.ts";
@@ -120,6 +121,6 @@ function documentsOf(layer: Descriptor) {
 function document(kind: string, fields: object): { descriptor: Descriptor; data: Uint8Array } {
   const mediaType = `${MEDIA_TYPE}.${kind}.v1+json`;
   const data = new TextEncoder().encode(JSON.stringify({ mediaType, ...fields }));
-  const digest = `sha256:${createHash("sha256").update(data).digest("hex")}`;
+  const digest = `sha256:${sha256Hex(data)}`;
   return { descriptor: { mediaType, digest, size: data.length }, data };
 }
