@@ -4,9 +4,9 @@ import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { Batch } from "./core/batch.ts";
 import { RANGE_TOMBSTONE_PREFIX, RangeTombstone, tombstonesToCompact } from "./core/range_tombstone.ts";
 import { journalBytes, readJournal } from "./core/journal.ts";
-import { kindOf, type RecordKey } from "./core/kinds.ts";
+import { kindOf, quotaOf, type RecordKey } from "./core/kinds.ts";
 import { MAX_VALUE_BYTES, TOMBSTONE_SHARE } from "./core/limits.ts";
-import { levelOf, type Quota, type QuotaLevel, quotaOf } from "./core/quotas.ts";
+import { levelOf, type Quota, type QuotaLevel } from "./core/quotas.ts";
 import {
   compareRecords,
   DENIED_PREFIX,

@@ -1,16 +1,7 @@
-import { rulesOf } from "./kinds.ts";
+import { quotaOf, rulesOf } from "./kinds.ts";
 import { RangeTombstone } from "./range_tombstone.ts";
 import { MAX_COUNTER_STEP, MERGE_FACTOR } from "./limits.ts";
-import {
-  type Amount,
-  levelOf,
-  overflowOf,
-  type Quota,
-  quotaOf,
-  QUOTAS,
-  type Usage,
-  usageOfAll,
-} from "./quotas.ts";
+import { type Amount, levelOf, overflowOf, type Quota, QUOTAS, type Usage, usageOfAll } from "./quotas.ts";
 import {
   compareRecords,
   DENIED_PREFIX,

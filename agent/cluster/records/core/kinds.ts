@@ -132,6 +132,10 @@ export function rulesOf(key: string): KindRules {
   return RULES.get(kindOf(key)) ?? RULES.get(key) ?? UNKNOWN;
 }
 
+export function quotaOf(key: string): Quota {
+  return rulesOf(key).quota;
+}
+
 /** Returns the key prefixes of the kinds whose rules match, in the order of the table. */
 export function prefixesWhere(matches: (rules: KindRules) => boolean): RecordKey[] {
   return [...RULES].filter(([, rules]) => matches(rules))

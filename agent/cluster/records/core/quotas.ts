@@ -1,5 +1,3 @@
-import { rulesOf } from "./kinds.ts";
-
 const MIB = 1 << 20;
 
 /** Number of records, including tombstones, and the size of their keys and values. */
@@ -77,10 +75,6 @@ export const QUOTAS = {
 export type Quota = keyof typeof QUOTAS;
 
 export const QUOTA_NAMES = Object.keys(QUOTAS) as Quota[];
-
-export function quotaOf(key: string): Quota {
-  return rulesOf(key).quota;
-}
 
 /**
  * Returns a copy of `from`, which says how much of each quota of the record store is used. Without an

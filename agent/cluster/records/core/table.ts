@@ -1,8 +1,9 @@
 import { crc32 } from "node:zlib";
+import { quotaOf } from "./kinds.ts";
 import { RangeTombstone, type Revision } from "./range_tombstone.ts";
 import { BUCKETS, MAX_HISTORY, MAX_HISTORY_BYTES, PARTS } from "./limits.ts";
 import { PrefixIndex } from "./prefix_index.ts";
-import { type Quota, quotaOf, type Usage, usageOfAll } from "./quotas.ts";
+import { type Quota, type Usage, usageOfAll } from "./quotas.ts";
 import { digestOf, type SignedRecord, sizeOf } from "./record.ts";
 
 /**
