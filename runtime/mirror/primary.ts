@@ -648,7 +648,10 @@ export class PrimaryStack implements Primary, Disposable {
     }
   }
 
-  /** Must precede the mount of the file system. These writes bypass the front end, which has no bitmaps yet. */
+  /**
+   * Must precede the mount of the file system. These writes bypass the front end's dirty bitmaps, so a failure
+   * must fail the mount, which discards the bitmaps.
+   */
   async #freeUnusedBlocks(signal: AbortSignal): Promise<void> {
     const daemon = new Daemon(this.#context, (await this.#backs.current())!.name);
     using client = await NbdClient.open(daemon, { name: "all", signal });

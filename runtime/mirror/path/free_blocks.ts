@@ -18,19 +18,22 @@ const EXT4_BLOCKS = BLOCK_BYTES / 4_096;
 const REQUEST_BLOCKS = 256;
 /** Maximum size of the listing of a file system's block groups. Nothing is freed if the listing is longer. */
 const MAX_LISTING_BYTES = 128 << 20;
+/** Signs of a journal to replay, a recorded error, or a damaged group descriptor. `dumpe2fs` succeeds despite them. */
+const DOUBTS = /needs_recovery|^Journal start: +[1-9]|^FS Error count:|\(EXPECTED /m;
 
 /** Punches holes where the file system has no data. `client` must write to all copies of the volume. */
 export async function freeUnusedBlocks(
   image: Image,
   { client, signal }: { client: NbdClient; signal: AbortSignal },
 ): Promise<void> {
-  const { code, stdout } = await runCommand({
+  // Without a listing, the mount goes on. Otherwise the next attempt would restart the workloads again.
+  const result = await runCommand({
     ...sandboxed({ program: "dumpe2fs", args: [image.path] }, { readable: [image.path] }),
     maxOutputBytes: MAX_LISTING_BYTES,
     timeoutMs: Infinity,
     signal,
-  });
-  for (let rest = code === 0 ? freeRanges(stdout) : []; rest.length > 0;) {
+  }).catch(() => void signal.throwIfAborted());
+  for (let rest = result?.code === 0 ? freeRanges(result.stdout) : []; rest.length > 0;) {
     const blocks = await image.listData(rest);
     for (const range of rangesOf(blocks, REQUEST_BLOCKS)) await untilAborted(client.zero(range), signal);
     rest = blocks.length < MAX_LISTED_BLOCKS ? [] : subtract(rest, [{ first: 0, count: blocks.at(-1)! + 1 }]);
@@ -40,17 +43,31 @@ export async function freeUnusedBlocks(
 
 /**
  * Returns the blocks of a disk image that are wholly free according to the output of `dumpe2fs`. Returns none if
- * the file system has errors or a journal to replay, because its bitmaps may then omit blocks that are in use.
+ * the bitmaps may omit blocks that are in use. e2fsck could repair such a bitmap, but not a hole in a file.
  */
 export function freeRanges(listing: string): BlockRange[] {
-  const isClean = /^Filesystem state: +clean$/m.test(listing) && !listing.includes("needs_recovery");
+  const isClean = /^Filesystem state: +clean$/m.test(listing) && !DOUBTS.test(listing);
   if (!isClean || !/^Block size: +4096$/m.test(listing)) return [];
-  const extents = listing.matchAll(/^ {2}Free blocks: (.*)$/gm).flatMap(([, list]) =>
-    list.matchAll(/(\d+)-(\d+)/g)
+  // The header has free text, such as the path of the last mount.
+  const groups = listing.slice(listing.lastIndexOf("\nGroup 0: ")).split("\nGroup ").slice(1).map(
+    freeExtents,
   );
-  return extents.flatMap(([, from, to]) => {
-    const first = Math.ceil(Number(from) / EXT4_BLOCKS);
-    const count = Math.floor((Number(to) + 1) / EXT4_BLOCKS) - first;
+  if (!groups.every((extents) => extents !== undefined)) return [];
+  return groups.flat().flatMap(([from, to]) => {
+    const first = Math.ceil(from / EXT4_BLOCKS);
+    const count = Math.floor((to + 1) / EXT4_BLOCKS) - first;
     return count > 0 ? [{ first, count }] : [];
-  }).toArray();
+  });
+}
+
+/** Returns the free extents in the listing of one block group, or undefined if they contradict its counter. */
+function freeExtents(group: string): [from: number, to: number][] | undefined {
+  const [, counter, list = ""] = /^ {2}(\d+) free blocks, .*\n {2}Free blocks: (.*)$/m.exec(group) ?? [];
+  const extents = Array.from(
+    list.matchAll(/(\d+)(?:-(\d+))?/g),
+    ([, from, to = from]): [number, number] => [Number(from), Number(to)],
+  );
+  return extents.reduce((sum, [from, to]) => sum + to - from + 1, 0) === Number(counter)
+    ? extents
+    : undefined;
 }
