@@ -1,7 +1,8 @@
-import { AbortScope, allDone, sleep } from "./async.ts";
+import { AbortScope, allDone } from "./async.ts";
 import { cannot, reasonOf, RuntimeError } from "./errors.ts";
 import { whileProgressing } from "./progress.ts";
 import { directoryForChild } from "./processes.ts";
+import { repeat } from "./repeat.ts";
 
 /** Default maximum size of each output stream of a program (stdout and stderr), in bytes. A program that exceeds it is killed, and its call fails. */
 export const MAX_COMMAND_OUTPUT_BYTES = 4 << 20;
@@ -153,13 +154,11 @@ async function awaitUnlessIdle(
 
 async function reportWritten(child: Deno.ChildProcess, onWritten: (bytes: number) => void): Promise<void> {
   const ended = new AbortController();
-  const report = async () => {
-    while (await sleep(REPORT_MS, ended.signal).then(() => true, () => false)) {
-      const { written } = await transferredBytes(child);
-      if (written > 0) onWritten(written);
-    }
-  };
-  await allDone([report(), child.status.finally(() => ended.abort())]);
+  const reporting = repeat(async () => {
+    const { written } = await transferredBytes(child);
+    if (written > 0) onWritten(written);
+  }, { everyMs: REPORT_MS, waitsFirst: true, signal: ended.signal });
+  await allDone([reporting, child.status.finally(() => ended.abort())]);
 }
 
 /**

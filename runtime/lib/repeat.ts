@@ -9,13 +9,13 @@ export interface RepeatOptions {
   /** Whether a pause precedes the first run. */
   waitsFirst?: boolean;
   /** Called with the error of a run, unless the loop is stopping. Must not throw. */
-  onError: (error: unknown) => void;
+  onError?: (error: unknown) => void;
   signal: AbortSignal;
 }
 
 /**
- * Runs `work` again and again until `signal` aborts. Runs never overlap, and a failed run does not end the loop.
- * Resolves once the last run has ended, and never rejects.
+ * Runs `work` again and again until `signal` aborts. Runs never overlap. Resolves once the last run has ended.
+ * With `onError`, a failed run does not end the loop. Without it, the loop ends and rejects with the error.
  */
 export async function repeat(work: () => unknown, options: RepeatOptions): Promise<void> {
   const { everyMs, isAligned, waitsFirst, onError, signal } = options;
@@ -29,6 +29,7 @@ export async function repeat(work: () => unknown, options: RepeatOptions): Promi
     try {
       await work();
     } catch (error) {
+      if (onError === undefined) throw error;
       hasFailed = true;
       if (!signal.aborted) onError(error);
     }

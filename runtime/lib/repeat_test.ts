@@ -35,3 +35,17 @@ Deno.test("a failed run is reported, and can be followed by another pause", asyn
   const outcome = await runsOf(() => runs++ === 0 && Promise.reject("first"), { everyMs });
   assert.deepEqual(outcome, { timesMs: [0, 100, 700], errors: ["first"] });
 });
+
+Deno.test("without onError, a failed run ends the loop with its error, also while the loop is stopping", async () => {
+  for (const isStopping of [false, true]) {
+    const stop = new AbortController();
+    let runs = 0;
+    const work = () => {
+      if (++runs < 2) return;
+      if (isStopping) stop.abort();
+      throw new Error("second");
+    };
+    await assert.rejects(repeat(work, { everyMs: 0, signal: stop.signal }), /second/);
+    assert.equal(runs, 2);
+  }
+});

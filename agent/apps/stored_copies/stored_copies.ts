@@ -15,7 +15,7 @@ import { sleep } from "../../../runtime/lib/async.ts";
 import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { nextTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
 import { releasing } from "../../cluster/state/locks.ts";
 import { copiedMounts, sourcesOfCopies } from "../../spec/home/home_paths.ts";
@@ -71,7 +71,8 @@ export class StoredCopies implements AsyncDisposable {
   }
 
   start(): void {
-    void this.#run();
+    const { signal } = this.#closing;
+    void repeat(() => this.#pollAll(), { everyMs: POLL_MS, isAligned: true, waitsFirst: true, signal });
   }
 
   /**
@@ -90,18 +91,16 @@ export class StoredCopies implements AsyncDisposable {
     return Promise.resolve();
   }
 
-  async #run(): Promise<void> {
+  #pollAll(): void {
     const { manager, nodeName } = this.#options;
-    while (await nextTick(POLL_MS, this.#closing.signal)) {
-      const applications = new Set(
-        manager.list().filter(({ record }) => copiedMounts(record.request, nodeName).length > 0)
-          .flatMap(({ spec }) => spec.replica?.application ?? []),
-      );
-      for (const name of this.#watches.keys().filter((name) => !applications.has(name))) {
-        this.#watches.delete(name);
-      }
-      for (const name of applications) if (!this.#turns.isBusy(name)) void this.#poll(name);
+    const applications = new Set(
+      manager.list().filter(({ record }) => copiedMounts(record.request, nodeName).length > 0)
+        .flatMap(({ spec }) => spec.replica?.application ?? []),
+    );
+    for (const name of this.#watches.keys().filter((name) => !applications.has(name))) {
+      this.#watches.delete(name);
     }
+    for (const name of applications) if (!this.#turns.isBusy(name)) void this.#poll(name);
   }
 
   async #poll(application: string): Promise<void> {

@@ -7,8 +7,8 @@
 
 import { isDeepStrictEqual } from "node:util";
 import type { RuntimeProcesses } from "../../../runtime/container/runtime_processes.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { nextTick } from "../../../runtime/lib/ticks.ts";
+import { onFailure } from "../../../runtime/lib/log.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { type Condition, conditionText, type ProbeResults } from "../../cluster/core/liveness/conditions.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import type { Feature } from "../../rpc/mod.ts";
@@ -51,7 +51,9 @@ export class NodeConditions implements Feature {
   }
 
   start(): void {
-    this.#running = this.#run();
+    const warn = onFailure(this.#node.log).warn("cannot check this node's disk, runtime, proxy and network");
+    const options = { everyMs: TICK_MS, isAligned: true, waitsFirst: true, signal: this.#closing.signal };
+    this.#running = repeat(() => this.#check().catch(warn), options);
   }
 
   /** Stops probing. Does not wait for running probes, because they may hang. */
@@ -60,24 +62,16 @@ export class NodeConditions implements Feature {
     await this.#running;
   }
 
-  async #run(): Promise<void> {
-    while (await nextTick(TICK_MS, this.#closing.signal)) {
-      try {
-        for (const prober of this.#probers.values()) await prober.tick();
-        this.#publish();
-        await markUnseenExits(this.#options, { isRuntimeInDoubt: this.#results.inDoubt.includes("runtime") });
-        const { storage } = this.#options;
-        await this.#unserved.review({
-          conditions: this.#results.failed,
-          failedVolumes: storage.failedVolumes(),
-          outdatedVolumes: storage.outdatedVolumes(),
-        });
-      } catch (error) {
-        this.#node.log.warn("cannot check this node's disk, runtime, proxy and network", {
-          reason: reasonOf(error),
-        });
-      }
-    }
+  async #check(): Promise<void> {
+    for (const prober of this.#probers.values()) await prober.tick();
+    this.#publish();
+    await markUnseenExits(this.#options, { isRuntimeInDoubt: this.#results.inDoubt.includes("runtime") });
+    const { storage } = this.#options;
+    await this.#unserved.review({
+      conditions: this.#results.failed,
+      failedVolumes: storage.failedVolumes(),
+      outdatedVolumes: storage.outdatedVolumes(),
+    });
   }
 
   #publish(): void {

@@ -3,7 +3,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { bareReason, reasonOf } from "../../../runtime/lib/errors.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
-import { nextTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { exclusionOf } from "../../cluster/state/constraints.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { conditionsOf } from "../../cluster/core/liveness/conditions.ts";
@@ -103,7 +103,11 @@ export class FailedStarts implements AsyncDisposable {
   }
 
   start(): void {
-    this.#running = Promise.all([this.#watch(), this.#forgetRecovered()]);
+    const options = { isAligned: true, waitsFirst: true, signal: this.#closing.signal };
+    this.#running = Promise.all([
+      repeat(() => this.#review(), { ...options, everyMs: POLL_MS }),
+      repeat(() => this.#forgetRecovered(), { ...options, everyMs: RECOVERED_MS }),
+    ]);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -112,26 +116,24 @@ export class FailedStarts implements AsyncDisposable {
     await Promise.all(this.#attempts.values().map(({ done }) => done));
   }
 
-  async #watch(): Promise<void> {
+  #review(): void {
     const { manager: { startFailures }, pendingMoves } = this.#options;
-    while (await nextTick(POLL_MS, this.#closing.signal)) {
-      for (const [key, { untilMs }] of this.#attempts) {
-        if (untilMs < performance.now()) this.#attempts.delete(key);
-      }
-      const failures = startFailures.list();
-      if (failures.length === 0) this.#failedMoves.clear();
-      for (const failure of failures) {
-        const { request } = failure;
-        const volumes = this.#isWanted(request) ? this.#heldVolumes(request) : [];
-        if (volumes.length === 0 || this.#runsHere(request, volumes)) {
-          startFailures.forget(request.workloadId);
-        } else if (this.#isDue(volumes, failure)) {
-          this.#attempt(volumes[0], () => this.#passOn(volumes, failure));
-        }
-      }
-      for (const id of this.#delays.keys()) if (!startFailures.has(id)) this.#delays.delete(id);
-      pendingMoves.set("failed-starts", this.#delays);
+    for (const [key, { untilMs }] of this.#attempts) {
+      if (untilMs < performance.now()) this.#attempts.delete(key);
     }
+    const failures = startFailures.list();
+    if (failures.length === 0) this.#failedMoves.clear();
+    for (const failure of failures) {
+      const { request } = failure;
+      const volumes = this.#isWanted(request) ? this.#heldVolumes(request) : [];
+      if (volumes.length === 0 || this.#runsHere(request, volumes)) {
+        startFailures.forget(request.workloadId);
+      } else if (this.#isDue(volumes, failure)) {
+        this.#attempt(volumes[0], () => this.#passOn(volumes, failure));
+      }
+    }
+    for (const id of this.#delays.keys()) if (!startFailures.has(id)) this.#delays.delete(id);
+    pendingMoves.set("failed-starts", this.#delays);
   }
 
   #isWanted({ workloadId: id, replica }: VmSpawnRequest): boolean {
@@ -242,12 +244,10 @@ export class FailedStarts implements AsyncDisposable {
     // have moved with the volumes. In that case, start the workload on the node that now has the volumes. In
     // all other cases, the application's controller starts it.
     if (takeover === undefined || !this.#isWanted(request)) return;
-    await placer.putBack({ ...request, workloadId: "" }, {
-      ...takeover,
-      id: workloadId,
-      to: target.id,
-      signal: this.#closing.signal,
-    });
+    await placer.putBack(
+      { ...request, workloadId: "" },
+      { ...takeover, id: workloadId, to: target.id, signal: this.#closing.signal },
+    );
   }
 
   /**
@@ -288,13 +288,11 @@ export class FailedStarts implements AsyncDisposable {
     else await Array.fromAsync(mover.move(user.id, { to, signal: scope.signal }));
   }
 
-  async #forgetRecovered(): Promise<void> {
+  #forgetRecovered(): void {
     const { nodeId, registers } = this.#options;
-    while (await nextTick(RECOVERED_MS, this.#closing.signal)) {
-      for (const value of registers.records.registers()) {
-        if (value.holder !== nodeId || value.mirroring?.failedStart === undefined) continue;
-        if (this.#hasRecovered(value)) this.#attempt(value, () => this.#store(value, undefined));
-      }
+    for (const value of registers.records.registers()) {
+      if (value.holder !== nodeId || value.mirroring?.failedStart === undefined) continue;
+      if (this.#hasRecovered(value)) this.#attempt(value, () => this.#store(value, undefined));
     }
   }
 

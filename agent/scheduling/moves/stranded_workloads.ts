@@ -2,7 +2,7 @@ import type { WorkloadState } from "../../../proto/gen/cluster/services/api/clus
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { nextTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
@@ -64,7 +64,8 @@ export class StrandedWorkloads implements AsyncDisposable {
   }
 
   start(): void {
-    this.#running = this.#run();
+    const options = { everyMs: POLL_MS, isAligned: true, waitsFirst: true, signal: this.#closing.signal };
+    this.#running = repeat(() => this.#review(), options);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -73,28 +74,26 @@ export class StrandedWorkloads implements AsyncDisposable {
     await Promise.all(this.#cases.values().map(({ step }) => step));
   }
 
-  async #run(): Promise<void> {
+  #review(): void {
     const { manager, apps, log } = this.#options;
     const { signal } = this.#closing;
-    while (await nextTick(POLL_MS, signal)) {
-      this.#endAbandonedHolds();
-      const groups = Map.groupBy(
-        manager.list().filter((each) => this.#isStranded(each)),
-        ({ id, record }) => groupKey(id, record.request.replica, apps),
-      );
-      for (const [key, { step }] of this.#cases) if (!groups.has(key) && !step) this.#cases.delete(key);
-      for (const [key, members] of groups) {
-        const known = this.#cases.getOrInsert(key, { sinceMs: performance.now() });
-        known.step ??= this.#rescueGroup(members, known).catch((error) => {
-          const reason = reasonOf(error);
-          if (reason === known.reason || signal.aborted) return;
-          known.reason = reason;
-          log.warn("cannot start a workload after its interrupted move, will retry", {
-            id: members[0].id,
-            reason,
-          });
-        }).finally(() => known.step = undefined);
-      }
+    this.#endAbandonedHolds();
+    const groups = Map.groupBy(
+      manager.list().filter((each) => this.#isStranded(each)),
+      ({ id, record }) => groupKey(id, record.request.replica, apps),
+    );
+    for (const [key, { step }] of this.#cases) if (!groups.has(key) && !step) this.#cases.delete(key);
+    for (const [key, members] of groups) {
+      const known = this.#cases.getOrInsert(key, { sinceMs: performance.now() });
+      known.step ??= this.#rescueGroup(members, known).catch((error) => {
+        const reason = reasonOf(error);
+        if (reason === known.reason || signal.aborted) return;
+        known.reason = reason;
+        log.warn("cannot start a workload after its interrupted move, will retry", {
+          id: members[0].id,
+          reason,
+        });
+      }).finally(() => known.step = undefined);
     }
   }
 

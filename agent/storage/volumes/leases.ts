@@ -4,6 +4,7 @@ import { sleep } from "../../../runtime/lib/async.ts";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import type { VolumeUser } from "../../workloads/volume_provider.ts";
 import { canFailOver, isConfirmed, isRenewedByWrites, leaseEndMs, workloadEndMs } from "./core/lease.ts";
@@ -253,9 +254,7 @@ export class Leases implements AsyncDisposable {
     const { users, interrupt, leaseMs, log } = this.#options;
     const { signal } = this.#closing;
     const earlyMs = STOP_SHARE * leaseMs;
-    while (
-      await sleep(this.#deadlines?.size === 0 ? earlyMs : TICK_MS, signal).then(() => true, () => false)
-    ) {
+    await repeat(async () => {
       const expiring = await this.#expiring(earlyMs);
       for (const { id, isRunning } of expiring.size > 0 ? users() : []) {
         if (!isRunning || !expiring.has(id) || this.#interrupted.has(id)) continue;
@@ -267,7 +266,7 @@ export class Leases implements AsyncDisposable {
           .catch(onFailure(log).warn("cannot stop a workload whose volume lease has expired", { id }))
           .finally(() => this.#interrupted.delete(id));
       }
-    }
+    }, { everyMs: () => this.#deadlines?.size === 0 ? earlyMs : TICK_MS, waitsFirst: true, signal });
   }
 
   /**

@@ -2,7 +2,7 @@ import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
-import { nextTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import { nameWithTime } from "../../../runtime/volumes/names.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
@@ -186,7 +186,11 @@ export class VolumeCopies implements AsyncDisposable {
     for (const { name } of volumes) this.settleSoon(name);
     cluster.registers.recovery.join();
     this.#joined.resolve();
-    this.#running = this.#keepUp(maintenance);
+    const { signal } = this.#closing;
+    this.#running = repeat(async () => {
+      await Promise.all([maintenance.run(signal), maintenance.recoverVotes(signal)]);
+      for (const name of [...this.#unsettled]) this.settleSoon(name);
+    }, { everyMs: MAINTENANCE_MS, isAligned: true, signal });
   }
 
   /**
@@ -384,15 +388,6 @@ export class VolumeCopies implements AsyncDisposable {
     this.#closing.abort(cannot("go on", "canceled", "the agent is stopping"));
     await this.#running;
     await Promise.all(this.#settling);
-  }
-
-  async #keepUp(maintenance: RegisterMaintenance): Promise<void> {
-    const { signal } = this.#closing;
-    while (!signal.aborted) {
-      await Promise.all([maintenance.run(signal), maintenance.recoverVotes(signal)]);
-      for (const name of [...this.#unsettled]) this.settleSoon(name);
-      await nextTick(MAINTENANCE_MS, signal);
-    }
   }
 
   /**
