@@ -180,6 +180,7 @@ export function openScheduling(
   const workers = options.workerFence && stack.add(openWorkers({
     nodeId: identity.nodeId,
     config: config.cluster,
+    dataDir: config.dataDir,
     settings,
     core,
     network,

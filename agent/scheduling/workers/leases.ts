@@ -13,8 +13,8 @@ import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { WORKER_FAILOVER_MS, WORKER_LEASE_MS } from "../../spec/failover.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
-import type { Votes } from "./core/votes.ts";
 import type { SingleWorkers } from "./single_workers.ts";
+import type { Voter } from "./voter.ts";
 
 /** Number of members that vote on a lease. In a larger cluster, the lease's key selects them. */
 const MAX_VOTERS = 9;
@@ -32,7 +32,7 @@ export interface WorkerLeasesOptions {
   /** Kills a worker at the end of its lease, even if the agent has crashed or hangs. */
   fence: Fence;
   workers: SingleWorkers;
-  votes: Votes;
+  voter: Pick<Voter, "vote">;
   log: Log;
 }
 
@@ -184,7 +184,7 @@ export class WorkerLeases implements AsyncDisposable {
 
   /** Asks for leases, and releases the other leases of the previous round. Returns the keys that a majority has granted. */
   async #ask(leases: readonly Lease[], { isStopping }: { isStopping: boolean }): Promise<Set<string>> {
-    const { nodeId, core, network, fence, votes } = this.#options;
+    const { nodeId, core, network, fence } = this.#options;
     const keys = new Set([...leases.map(({ key }) => key), ...this.#asked.keys]);
     if (keys.size === 0) return keys;
     const members = new Rendezvous(core.electorate());
@@ -198,7 +198,7 @@ export class WorkerLeases implements AsyncDisposable {
           ({ endMs = 0 }) => endMs > fence.nowMs() ? "held" : "wanted",
         );
         const request = { ...common, held: held.map(({ key }) => key), wanted: wanted.map(({ key }) => key) };
-        if (voter === nodeId) return votes.vote(nodeId, request, fence.nowMs());
+        if (voter === nodeId) return await this.#options.voter.vote(nodeId, request);
         if (core.lifeOf(voter) !== "live") return {};
         try {
           return (await network.client(WorkerLeaseService, voter).vote(request, { timeoutMs: VOTE_MS }))
@@ -242,9 +242,9 @@ export class WorkerLeases implements AsyncDisposable {
     if (rivalId === undefined) {
       return "a majority of the members has yet to confirm that no other node runs it";
     }
-    const remedy = core.lifeOf(rivalId) === "left"
+    const remedy = core.lifeOf(rivalId) === "left" || core.root(rivalId) === undefined
       ? "; start that node's agent, or declare the node lost"
       : "";
-    return `node "${core.nodeName(rivalId)}" may still be running it${remedy}`;
+    return `node "${core.nodeName(rivalId) ?? rivalId}" may still be running it${remedy}`;
   }
 }

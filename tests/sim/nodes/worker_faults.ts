@@ -95,6 +95,20 @@ export const OF_WORKERS = {
     await world.pass(REPLACED_MS);
     assert.equal(stops(), 0, "the worker is stopped without need");
   }),
+  "a worker is cut off while the other agents are stopped": round(async ({ world, host, others, stops }) => {
+    for (const other of others) await other.stopAgent();
+    await world.pass(2 * WORKER_FAILOVER_MS);
+    host.losePackets(1);
+    for (const other of others) other.start();
+    await world.pass(4 * REPLACED_MS);
+    assert.equal(stops(), 0, "the worker is stopped without need");
+  }),
+  "a worker's agent is the last to return after all were stopped": round(async ({ world, host, others }) => {
+    for (const machine of [host, ...others]) await machine.stopAgent();
+    for (const other of others) other.start();
+    await world.pass(4 * REPLACED_MS);
+    host.start();
+  }),
   "a worker is updated and moved": round(async ({ world, others, hosts }) => {
     for (const version of [2, 3]) assert(await deploy(world, others[0], version), "the update fails");
     const target = world.machines.find((each) => !hosts().includes(each))!;

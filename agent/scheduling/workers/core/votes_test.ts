@@ -1,20 +1,23 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../../gossip/random.ts";
 import { WORKER_FAILOVER_MS, WORKER_LEASE_MS } from "../../../spec/failover.ts";
-import { type VoteRequest, Votes, type VotesOptions } from "./votes.ts";
+import { type SavedVotes, type VoteRequest, Votes, type VotesOptions } from "./votes.ts";
 
-function voter(options: Partial<VotesOptions> = {}) {
+function voter(options: Partial<VotesOptions> = {}, saved: SavedVotes[] = []) {
   const votes = new Votes({
     startedMs: -Infinity,
     reachesAll: () => true,
-    isStillStopped: () => true,
+    incarnationOf: () => 1n,
+    isRevoked: () => false,
     ...options,
   });
+  votes.restore(saved);
   let sequence = 0;
-  return (nodeId: string, nowMs: number, request: Partial<VoteRequest> = { wanted: ["cron"] }) => {
+  const ask = (nodeId: string, nowMs: number, request: Partial<VoteRequest> = { wanted: ["cron"] }) => {
     const empty = { incarnation: 1n, sequence: ++sequence, held: [], wanted: [], isStopping: false };
     return votes.vote(nodeId, { ...empty, ...request }, nowMs).cron;
   };
+  return Object.assign(ask, { save: (nowMs: number) => votes.save(nowMs) });
 }
 
 Deno.test("a vote stays with its node until the node releases it, or does not renew it", () => {
@@ -34,12 +37,40 @@ Deno.test("a late release does not undo a newer vote", () => {
 });
 
 Deno.test("the vote for a stopped agent lasts until that agent is back or its node is revoked", () => {
-  let isStopped = true;
-  const ask = voter({ isStillStopped: () => isStopped });
-  ask("a", 0, { held: ["cron"], isStopping: true });
+  for (const end of ["back", "revoked"]) {
+    let state = "stopped";
+    const options = { incarnationOf: () => state === "back" ? 2n : 1n, isRevoked: () => state === "revoked" };
+    const before = voter(options);
+    before("a", 0, { held: ["cron"], isStopping: true });
+    const askers = [before, voter(options, before.save(50 * WORKER_FAILOVER_MS))];
+    for (const ask of askers) assert.equal(ask("b", 100 * WORKER_FAILOVER_MS), "a");
+    state = end;
+    for (const ask of askers) {
+      // The worker still runs, and the agent that is back has yet to ask for its lease.
+      assert.equal(ask("b", 100 * WORKER_FAILOVER_MS), end === "back" ? "a" : "b");
+      assert.equal(ask("b", 101 * WORKER_FAILOVER_MS), "b");
+    }
+  }
+});
+
+Deno.test("the vote of a stopped agent stays with its holder while nothing is known of that node", () => {
+  const before = voter();
+  before("a", 0);
+  const saved = before.save(1);
+  let incarnation = 0n;
+  const ask = voter({ incarnationOf: () => incarnation }, saved);
   assert.equal(ask("b", 100 * WORKER_FAILOVER_MS), "a");
-  isStopped = false;
-  assert.equal(ask("b", 100 * WORKER_FAILOVER_MS), "b");
+  assert.deepEqual(ask.save(100 * WORKER_FAILOVER_MS), saved);
+  incarnation = 1n;
+  assert.equal(ask("b", 101 * WORKER_FAILOVER_MS), "a");
+  assert.equal(ask("b", 102 * WORKER_FAILOVER_MS), "b");
+  assert.deepEqual(before.save(WORKER_FAILOVER_MS), []);
+});
+
+Deno.test("the vote of a stopped agent passes to a node that has got the lease meanwhile", () => {
+  const ask = voter({ incarnationOf: () => 0n }, [{ nodeId: "a", keys: ["cron"], incarnation: 0 }]);
+  assert.equal(ask("b", 0, { held: ["cron"] }), "b");
+  assert.equal(ask("b", 1), "b");
 });
 
 Deno.test("while a member is unreachable, a restarted voter at first only renews leases", () => {
