@@ -32,7 +32,7 @@ Deno.test("a time to live holds on all nodes", async (t) => {
     assert.equal(await expiresAt(), extended);
   });
 
-  await t.step("rule 4j: without a volume it does not move, and a drain waits for it", async () => {
+  await t.step("rule 4k: without a volume it does not move, and a drain waits for it", async () => {
     await ok("node cordon n1");
     const id = (await ok("spawn --name sandbox --ttl 1h web:1")).split("\n")[0];
     await ok("node uncordon n1");

@@ -415,7 +415,7 @@ Deno.test("an expired workload of a failed node is removed instead of reschedule
   }
 });
 
-Deno.test("rule 4j: a workload with a time to live and no volume does not fail over, and is listed until it expires", () => {
+Deno.test("rule 4k: a workload with a time to live and no volume does not fail over, and is listed until it expires", () => {
   const expiresAtMs = BigInt(START_MS + 120_000);
   const bench = cluster([withSecret({ ttlSeconds: 120, expiresAtMs })]);
   fail(bench, "a");
