@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { setImmediate } from "node:timers/promises";
 import { create, fromJson, type JsonValue } from "@bufbuild/protobuf";
-import {
+import { type AppRollout,
   ApplicationSchema,
   AppRevisionSchema,
   AppRolloutSchema,
@@ -374,7 +374,7 @@ Deno.test("an application keeps a domain until no serving revision has it", asyn
     const web = { name: "web", template: { ...template, ports: { 80: 80 }, domains: [domain] } };
     return (await changesOf(store).deploy(application([web]))).revision;
   };
-  const end = (revision: string, phase: string, serving: string) =>
+  const end = (revision: string, phase: AppRollout["phase"], serving: string) =>
     store.putRollout(
       "shop",
       create(AppRolloutSchema, { revision, phase, serving }),
@@ -393,7 +393,7 @@ Deno.test("an application keeps a domain until no serving revision has it", asyn
 Deno.test("a rollback returns to the last settings that have worked", async () => {
   const store = new AppStore(await memoryStore());
   const changes = changesOf(store);
-  const end = async (phase: string) => {
+  const end = async (phase: AppRollout["phase"]) => {
     const { revision } = store.record("shop")!;
     const before = store.rollout("shop")?.value;
     const begun = begin(before, revision, 0);
@@ -403,7 +403,7 @@ Deno.test("a rollback returns to the last settings that have worked", async () =
       : begun.failures;
     await store.putRollout("shop", create(AppRolloutSchema, { ...begun, phase, serving, failures }), before);
   };
-  const deploy = async (imageRef: string, phase: string) => {
+  const deploy = async (imageRef: string, phase: AppRollout["phase"]) => {
     await changes.deploy(application([{ name: "web", template: { imageRef } }]));
     await end(phase);
   };
@@ -486,7 +486,7 @@ Deno.test("a completed job is ready after the removal of its container", async (
   const value = create(AppRevisionSchema, { number: 1n, services: [{ service, replicaIds: ["a"] }] });
   await store.revisions.add("shop", { key: "1-a", value }, []);
   await store.putRecord("shop", { revision: "1-a" } as never, BY_CLUSTER);
-  const done = { revision: "1-a", serving: "1-a", phase: "done", servingIds: ["a"], completedIds: ["a"] };
+  const done = { revision: "1-a", serving: "1-a", phase: "done" as const, servingIds: ["a"], completedIds: ["a"] };
   await store.putRollout("shop", create(AppRolloutSchema, done), undefined);
   const parts = {
     store,

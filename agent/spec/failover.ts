@@ -1,4 +1,5 @@
 import { create } from "@bufbuild/protobuf";
+import { isOneOf } from "../../runtime/lib/one_of.ts";
 import {
   type VmSpawnRequest,
   VmSpawnRequestSchema,
@@ -109,7 +110,7 @@ export interface FailoverFacts {
    */
   hasVolumes?: boolean;
   /** The workload's published status. Defaults to "running". */
-  status?: string;
+  status?: WorkloadState["status"];
   /** Requests of the other workloads that share volumes with this one. */
   group?: readonly Pick<VmSpawnRequest, "mounts" | "ports" | "routing" | "sleepAfterMs">[];
   /**
@@ -138,7 +139,7 @@ export function decideFailover(request: VmSpawnRequest, facts: FailoverFacts): F
   const { hasVolumes = requestedVolumes(request).length > 0 } = facts;
   const [folder] = [request, ...group].flatMap(pinnedDirectories);
   if (folder !== undefined) return { failsOver: false, reason: "pinned-folder", folder };
-  if (["completed", "failed", "stopping"].includes(status)) return { failsOver: false, reason: "ended" };
+  if (isOneOf(status, ["completed", "failed", "stopping"])) return { failsOver: false, reason: "ended" };
   if (status === "stopped") return { failsOver: false, reason: "stopped" };
   if (request.replica?.isGlobal) return { failsOver: false, reason: "global-service" };
   if (request.homeTie !== undefined) return { failsOver: false, reason: "home-tie" };

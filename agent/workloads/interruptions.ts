@@ -1,4 +1,5 @@
 import { isDeepStrictEqual } from "node:util";
+import { isOneOf } from "../../runtime/lib/one_of.ts";
 import type { ContentFile } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { cannot, type RuntimeError } from "../../runtime/lib/errors.ts";
 import { conditionRefusal, startsNothing } from "../cluster/core/liveness/conditions.ts";
@@ -52,7 +53,7 @@ export async function restartWorkload(
     if (spec.job !== undefined) throw refusal(id, "it is a job, which runs once");
     if (files !== undefined) await changeFiles(context, workload, files);
     if (workload.phase === "stopped") return await leaveStopped(context, workload);
-    const isServing = ["running", "sleeping", "backing-off"].includes(workload.phase);
+    const isServing = isOneOf(workload.phase, ["running", "sleeping", "backing-off"]);
     // Refuse the restart while the workload is being moved, because another node may already own it.
     const isMoving = workload.hold ?? workload.record.takenFrom ?? workload.record.givenTo;
     if (isMoving !== undefined) throw refusal(id, "it is being moved");
@@ -103,7 +104,7 @@ export function stopInPlace(
   { graceMs }: { graceMs?: number },
 ): Promise<void> {
   return context.queue.run(workload.id, async () => {
-    if (!["running", "sleeping", "backing-off"].includes(workload.phase)) return;
+    if (!isOneOf(workload.phase, ["running", "sleeping", "backing-off"])) return;
     requireStoppable(workload);
     const wasRunning = workload.phase === "running";
     try {
@@ -209,7 +210,7 @@ export async function stopVolumeUsers(
   users.forEach(requireStoppable);
   const results = await Promise.allSettled(users.map(async (workload) => {
     await context.queue.run(workload.id, async () => {
-      if (!["running", "sleeping", "backing-off"].includes(workload.phase)) return;
+      if (!isOneOf(workload.phase, ["running", "sleeping", "backing-off"])) return;
       requireStoppable(workload);
       await endRun(context, workload, { reason });
     });
@@ -241,7 +242,7 @@ export async function awaitUsers(
     const others = usersOf(context, names).filter(({ phase, health, healthIsOptional }) =>
       phase === "running"
         ? !healthIsOptional && (health?.status ?? "healthy") !== "healthy"
-        : ["starting", "backing-off", "failed"].includes(phase)
+        : isOneOf(phase, ["starting", "backing-off", "failed"])
     );
     const bootMs = others.some(({ phase, spec }) => phase === "starting" && isVm(spec)) ? MAX_BOOT_MS : 0;
     if (steadyMs() > endMs + bootMs || others.every(({ phase }) => phase === "failed")) {

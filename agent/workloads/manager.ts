@@ -1,3 +1,4 @@
+import { isOneOf } from "../../runtime/lib/one_of.ts";
 import { untilAborted } from "../../runtime/lib/async.ts";
 import type { BackupPolicy, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { PreviewRequest, PreviewResponse } from "../../proto/gen/hypercore/v1/peer_pb.ts";
@@ -421,7 +422,7 @@ export class WorkloadManager implements AsyncDisposable {
    */
   async resume(idOrName: string): Promise<void> {
     const workload = this.get(idOrName);
-    if (!["starting", "running", "sleeping"].includes(workload.phase)) {
+    if (!isOneOf(workload.phase, ["starting", "running", "sleeping"])) {
       await restartWorkload(this.#context, workload);
     }
   }

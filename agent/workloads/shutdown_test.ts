@@ -128,7 +128,7 @@ async function boot(
 }
 
 Deno.test("after a boot a service waits for the condition of its dependency", async () => {
-  for (const condition of ["started", "completed"]) {
+  for (const condition of ["started", "completed"] as const) {
     const { manager, engine, clock, web, db, startDb } = await boot(({ service }) =>
       service === "web" ? [{ service: "db", condition }] : []
     );

@@ -4,7 +4,7 @@ import { printable } from "../output/mod.ts";
 import type { ServiceDraft } from "./service_draft.ts";
 import { booleanOf, entriesOf, entryOf, invalid, isNull, itemsOf, textOf, type Value } from "./value.ts";
 
-const CONDITIONS: Readonly<Record<string, string>> = {
+const CONDITIONS: Readonly<Record<string, Dependency["condition"]>> = {
   service_started: "started",
   service_healthy: "healthy",
   service_completed_successfully: "completed",

@@ -21,7 +21,7 @@ const STATES: Readonly<Record<string, string>> = {
 };
 
 /** Returns Docker's word for the status of a workload; "dead" if its node is unreachable. */
-export function composeState({ status }: { status: string }): string {
+export function composeState({ status }: Pick<WorkloadState, "status">): string {
   return STATES[status] ?? "dead";
 }
 

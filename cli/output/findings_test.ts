@@ -12,13 +12,13 @@ function linesOf(findings: Init[], { isWhole = false } = {}): string[] {
 }
 
 const away = (subject: string) => ({
-  status: "warning",
-  topic: "unreachable",
+  status: "warning" as const,
+  topic: "unreachable" as const,
   subject,
   text: "it is unreachable",
   remedy: `run "node lost ${subject}"`,
 });
-const short = (subject: string, cause = "") => ({ topic: "copies", subject, text: "it has 1 copy", cause });
+const short = (subject: string, cause = "") => ({ topic: "copies" as const, subject, text: "it has 1 copy", cause });
 
 Deno.test("a cause has the worst status of its effects, and hides no other cause", () => {
   const findings = [...Array.from("abcd", (name) => short(name, "unreachable n1")), short("e"), away("n1")];
@@ -48,8 +48,8 @@ Deno.test("many dead nodes are one line, and an effect without its cause stands 
 });
 
 Deno.test("the first line does not give a warning the status of a forecast", () => {
-  const warning = { status: "warning", topic: "application", subject: "plain", text: "it runs a toy image" };
-  const forecast = { topic: "application", subject: "shop", text: "it would lose data", isForecast: true };
+  const warning = { status: "warning" as const, topic: "application" as const, subject: "plain", text: "it runs a toy image" };
+  const forecast = { topic: "application" as const, subject: "shop", text: "it would lose data", isForecast: true };
   assert.deepEqual(linesOf([warning, forecast]), [
     "CRITICAL: The cluster is not prepared for the loss of a node. Warning: Application plain runs a toy image.",
     "Warning: Application plain runs a toy image.",
@@ -66,7 +66,7 @@ Deno.test("the first line does not give a warning the status of a forecast", () 
 });
 
 Deno.test("the first line has a finding's claim, or its whole text if the agent sends none", () => {
-  const full = { topic: "disk", subject: "n1", text: "it is full: 2 % is free" };
+  const full = { topic: "disk" as const, subject: "n1", text: "it is full: 2 % is free" };
   assert.equal(linesOf([{ ...full, claim: "it is full" }])[0], "CRITICAL: Node n1 is full.");
   assert.equal(linesOf([full])[0], "CRITICAL: Node n1 is full: 2 % is free.");
 });

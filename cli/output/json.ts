@@ -19,7 +19,7 @@ export interface WorkloadJson {
   /** Digest of the image; empty before the first start. Remains the same if the workload moves to another node. */
   imageDigest: string;
   node: string;
-  status: string;
+  status: WorkloadState["status"];
   url: string;
   /** Set if the URL answers only clients on a node or in a private network. */
   isUrlPrivate?: true;

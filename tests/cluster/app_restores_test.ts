@@ -26,11 +26,11 @@ function shop(webImage: string) {
     service("db", "n2", { imageRef: "db:1", mounts }),
     {
       ...service("web", "n1", { imageRef: webImage }),
-      dependsOn: [{ service: "db", condition: "started", restart: true }],
+      dependsOn: [{ service: "db", condition: "started" as const, restart: true }],
     },
     {
       ...service("edge", "n1", { imageRef: "edge:1" }),
-      dependsOn: [{ service: "web", condition: "started" }],
+      dependsOn: [{ service: "web", condition: "started" as const }],
     },
   ];
   return { name: application, services };

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { dirname } from "node:path";
+import type { VolumeOrigin } from "../../proto/gen/hypercore/v1/origin_pb.ts";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
@@ -54,7 +55,7 @@ Deno.test("the agent guards filled volumes, and nothing is merged", async ({ ste
     headers = { authorization: `Bearer ${TOKEN}` },
     apps = clientOf(node, AppService);
   /** Acts as a client that has copied the first of these volumes, until `die` is called. */
-  const beginCopy = async (application: string, { kind, volumes }: { kind: string; volumes: string[] }) => {
+  const beginCopy = async (application: string, { kind, volumes }: { kind: VolumeOrigin["kind"]; volumes: string[] }) => {
     const life = new AbortController();
     const copies = volumes.map((volume) => ({
       volume,

@@ -234,12 +234,12 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
   await step("no token begins a copy for an application with a home, or cancels root's", async () => {
     const apps = clientOf(node, AppService);
     const life = new AbortController();
-    const begin = (application: string, { token, ...copy }: Record<"token" | "kind" | "volume", string>) =>
+    const begin = (application: string, { token, ...copy }: { token: string; kind: "node" | "docker"; volume: string }) =>
       apps.beginCopy({ application, sources: { copies: [copy] } }, {
         headers: { authorization: `Bearer ${token}` },
         signal: life.signal,
       })[Symbol.asyncIterator]();
-    const managed = { kind: "node", volume: "first.srv.first--node" };
+    const managed = { kind: "node" as const, volume: "first.srv.first--node" };
     const copying = begin("first", { token: ROOT, ...managed });
     const { copyId } = (await copying.next()).value;
     const ended = copying.next().catch(() => {});

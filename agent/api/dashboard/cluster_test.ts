@@ -15,7 +15,7 @@ Deno.test("the load of a failed node does not count for its rescheduled workload
   const cluster = new Cluster(new MetricsStore(() => Promise.resolve([]), () => {}));
   const apply = (update: Parameters<typeof create<typeof DashboardUpdateSchema>>[1], isFirst = false) =>
     cluster.apply(create(DashboardUpdateSchema, update), { isFirst, nowMs: 0 });
-  const [n1, n2] = [{ id: "n1", status: "live" }, { id: "n2", status: "live" }];
+  const [n1, n2] = [{ id: "n1", status: "live" as const }, { id: "n2", status: "live" as const }];
   apply({ nodes: [n1, n2], metrics: [metrics("n1")] }, true);
   assert.equal(cluster.metrics.of("web").cpus, 0.5);
   apply({ nodes: [{ ...n1, status: "failed" }] });
@@ -30,7 +30,7 @@ Deno.test("the load of a failed node does not count for its rescheduled workload
 Deno.test("only a running workload has a run time", () => {
   const startedAtMs = 1_000n;
   assert.equal(runTimeMs({ status: "running", startedAtMs }, 5_000), 4_000);
-  for (const status of ["starting", "sleeping", "completed", "failed", "unreachable"]) {
+  for (const status of ["starting", "sleeping", "completed", "failed", "unreachable"] as const) {
     assert.equal(runTimeMs({ status, startedAtMs }, 5_000), undefined, status);
   }
 });

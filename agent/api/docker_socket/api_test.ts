@@ -4,7 +4,7 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { create } from "@bufbuild/protobuf";
-import { WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type WorkloadState, WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppRevisionSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { Channel } from "../../../runtime/lib/channel.ts";
 import { Changes } from "../../../runtime/lib/changes.ts";
@@ -37,7 +37,7 @@ function revision(color: string, { isListed = true, replicaIds = ["a"] } = {}) {
 class Shop {
   serving = revision("red");
   desired = this.serving;
-  status?: string = "running";
+  status?: WorkloadState["status"] = "running";
   availability: Availability = "serving";
   isGranted = true;
   writes = 0;

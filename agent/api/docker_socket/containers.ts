@@ -50,8 +50,7 @@ interface Description {
  */
 export interface Container extends Description {
   state: "created" | "running" | "restarting" | "exited";
-  /** "starting", "healthy" or "unhealthy". Empty if the container has no health check. */
-  health: string;
+  health: WorkloadState["health"];
   /** The workload that currently fills this replica slot. Absent while there is none. */
   workload?: Pick<
     WorkloadState,

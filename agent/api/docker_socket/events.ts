@@ -1,4 +1,5 @@
 import { isDeepStrictEqual } from "node:util";
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import { untilAborted } from "../../../runtime/lib/async.ts";
 import { Alarm, Changes } from "../../../runtime/lib/changes.ts";
 import type { Container } from "./containers.ts";
@@ -139,7 +140,7 @@ function actionsOf(before: Container | undefined, after: Container | undefined):
   else if (after.workload?.startedAtMs && after.workload.startedAtMs !== before.workload?.startedAtMs) {
     actions.push("restart");
   }
-  if (after.health !== before?.health && ["healthy", "unhealthy"].includes(after.health)) {
+  if (after.health !== before?.health && isOneOf(after.health, ["healthy", "unhealthy"])) {
     actions.push(`health_status: ${after.health}`);
   }
   return actions;

@@ -1,3 +1,4 @@
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import { allDone } from "../../../runtime/lib/async.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -86,7 +87,7 @@ export class StoppedServices {
         throw cannot(action, "unavailable", reason);
       }
       const running = active.flatMap(({ instance }) => instance ?? [])
-        .filter(({ workload }) => !["stopped", "stopping"].includes(workload.status));
+        .filter(({ workload }) => !isOneOf(workload.status, ["stopped", "stopping"]));
       for (const { workload } of running) this.#stoppedIds.add(workload.id);
       await allDone(
         running.map((instance) => replicaStops.control(instance, { verb: "suspend", by, signal })),

@@ -1,3 +1,4 @@
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import type { AppRevision } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
@@ -22,7 +23,7 @@ export function downtimeWarnings(
 ): string[] {
   const desired = desiredReplicas(revision);
   const running = instances.filter(({ isLive, workload }) =>
-    isLive && !hasEnded(workload) && !["stopped", "stopping"].includes(workload.status)
+    isLive && !hasEnded(workload) && !isOneOf(workload.status, ["stopped", "stopping"])
   );
   const obsolete = running.filter(({ workload }) => !desired.some(({ id }) => id === workload.id));
   const templates = new Map(

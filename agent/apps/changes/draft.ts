@@ -1,4 +1,5 @@
 import { create } from "@bufbuild/protobuf";
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import {
   type AppFolders as Directories,
   type AppRevision,
@@ -254,7 +255,7 @@ export class Drafter {
       .map(({ service }) => service);
     const names = active.map(({ name }) => name);
     const renewed = names.filter((name) =>
-      changes.some((change) => change.service === name && !["keep", "configure"].includes(change.action))
+      changes.some((change) => change.service === name && !isOneOf(change.action, ["keep", "configure"]))
     );
     const started = names.filter((name) => renewed.includes(name) || isStarted?.(name));
     // Collect the services that this change starts, together with their dependencies. The list is empty for

@@ -1,5 +1,6 @@
 import { isDeepStrictEqual } from "node:util";
 import { create } from "@bufbuild/protobuf";
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import {
   type AppRevision,
   AppRevisionSchema,
@@ -162,7 +163,7 @@ export function nextRevision(
     followsNodes,
     isRollback: next.isRollback,
     optionalServices: next.optionalServices,
-    isRepetition: isCurrent && changes.every(({ action }) => ["keep", "recreate"].includes(action)),
+    isRepetition: isCurrent && changes.every(({ action }) => isOneOf(action, ["keep", "recreate"])),
     stoppedServices: next.sources?.stoppedServices.filter((each) =>
       earlier.some(({ service }) => service.name === each)
     ),

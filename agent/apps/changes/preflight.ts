@@ -1,4 +1,5 @@
 import { create } from "@bufbuild/protobuf";
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
   type AppRevision,
@@ -264,7 +265,7 @@ export class Preflight {
     const built = value.services.filter(({ service }) =>
       ownerOfImage(parseReference(service.template.imageRef)) !== undefined &&
       changes.some((change) =>
-        change.service === service.name && !["create", "update", "recreate"].includes(change.action)
+        change.service === service.name && !isOneOf(change.action, ["create", "update", "recreate"])
       )
     );
     if (built.length === 0) return [];
@@ -428,7 +429,7 @@ export class Preflight {
       const release = releases.find(({ replicaIds }) => replicaIds.includes(workload.id));
       if (
         release === undefined || hasEnded(workload) ||
-        ["stopping", "stopped", "sleeping"].includes(workload.status)
+        isOneOf(workload.status, ["stopping", "stopped", "sleeping"])
       ) return [];
       const slot = release.replicaIds.indexOf(workload.id) + 1;
       return {

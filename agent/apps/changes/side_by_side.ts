@@ -5,6 +5,7 @@
  * @module
  */
 import { isDeepStrictEqual } from "node:util";
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import type { AppRevision, Service, ServiceChange } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { databaseAt } from "../../../runtime/volumes/databases.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -148,7 +149,7 @@ export function orderTexts(
     const { service, service: { name, template, stopFirst, updateParallelism } } of update.target.services
   ) {
     const action = changes.find((each) => each.service === name)?.action ?? "";
-    if (!["create", "update", "recreate"].includes(action)) continue;
+    if (!isOneOf(action, ["create", "update", "recreate"])) continue;
     if (obstacles.has(name)) notes.push(`start-first has no effect on ${name}: ${obstacles.get(name)}`);
     const databases = databasesLeftBy(name, update).join(" and ");
     if (databases === "") continue;

@@ -1,3 +1,4 @@
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import type { AppRevision, ServiceChange } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -60,6 +61,6 @@ export async function findSingleWorkers(
 /** Returns a detail of the plan for each single worker that the changes replace. */
 export function workerDetails({ singleWorkers }: AppRevision, changes: readonly ServiceChange[]): string[] {
   return changes.filter(({ service, action }) =>
-    singleWorkers.includes(service) && ["update", "recreate"].includes(action)
+    singleWorkers.includes(service) && isOneOf(action, ["update", "recreate"])
   ).map(({ service }) => `${service} receives no traffic, so it stops before its successor starts`);
 }

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import { WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type WorkloadState, WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ServiceReleaseSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { BRIEF_UPDATE_MS, Downtimes } from "./downtimes.ts";
 import { observe } from "./problems.ts";
@@ -10,7 +10,7 @@ const services = [create(ServiceReleaseSchema, { service: { name: "db" }, replic
 /** Returns a function that shows one agent the only replica of a service, and returns the problems. */
 function watch(suspendedIds: string[] = [], stoppedForUpdate: string[] = []) {
   const downtimes = new Downtimes();
-  return (nowMs: number, state: { id: string; status: string }) => {
+  return (nowMs: number, state: { id: string; status: WorkloadState["status"] }) => {
     const workload = create(WorkloadStateSchema, { ...state, sourceRequest: { replica: { service: "db" } } });
     const instance = { nodeId: "1", nodeName: "n1", isSelf: true, isLive: true, workload };
     const observed = { ...observe([instance], undefined), suspendedIds };

@@ -1,4 +1,5 @@
 import { create, type JsonObject, toJson } from "@bufbuild/protobuf";
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import {
   type BackupPolicy,
   HttpRouteSchema,
@@ -55,7 +56,7 @@ function actionOf(
   before: ServiceRelease | undefined,
   after: ServiceRelease,
   fields: readonly FieldChange[],
-): string {
+): ServiceChange["action"] {
   if (before === undefined) return "create";
   const others = fields.filter(({ field }) =>
     ![
@@ -241,7 +242,7 @@ export function earlierRevision(
   return revisions.find(({ key, value }) =>
     numberOf(key) < numberOf(serving.key) && !isFailed(key) &&
     changesBetween(declared(serving.value), declared(value)).some(({ action }) =>
-      !["keep", "recreate"].includes(action)
+      !isOneOf(action, ["keep", "recreate"])
     )
   )?.value;
 }

@@ -1,5 +1,5 @@
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Dependency, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isHealthy, isRunning, servesUnchecked } from "../../cluster/core/instances.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { hasData } from "../../spec/directories.ts";
@@ -23,7 +23,7 @@ function isJob(situation: Situation, name: string): boolean {
   return isAwaited(situation, { name, condition: "completed" });
 }
 
-function isAwaited({ target }: Situation, { name, condition }: { name: string; condition: string }): boolean {
+function isAwaited({ target }: Situation, { name, condition }: { name: string; condition: Dependency["condition"] }): boolean {
   return target.services.some(({ service }) =>
     service.dependsOn.some((each) => each.service === name && each.condition === condition)
   );

@@ -23,7 +23,7 @@ Deno.test("a service keeps its replicas and image version until its image change
 
 Deno.test("a restart of a service also restarts those that depend on it with restart", () => {
   const template = { imageRef: "shop:1" };
-  const dependsOn = [{ service: "db", condition: "healthy", restart: true }];
+  const dependsOn = [{ service: "db", condition: "healthy" as const, restart: true }];
   const services = [{ name: "db", template }, { name: "web", template, dependsOn }].map((service) =>
     create(ServiceSchema, service)
   );

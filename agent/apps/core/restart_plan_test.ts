@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
-import { WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type WorkloadState, WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type DependencySchema, ServiceReleaseSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { MIN_UPTIME_MS } from "../../spec/limits.ts";
@@ -15,7 +15,7 @@ function instance(state: MessageInitShape<typeof WorkloadStateSchema> = {}): Lis
 /** Returns a service with one replica for each of these statuses. */
 function service(
   name: string,
-  statuses: string[],
+  statuses: WorkloadState["status"][],
   ...dependsOn: MessageInitShape<typeof DependencySchema>[]
 ) {
   const instances = statuses.map((status, at) => [`${name}.${at + 1}`, instance({ status })] as const);

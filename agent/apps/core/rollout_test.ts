@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { failoverOf } from "../../spec/failover.ts";
 import { create } from "@bufbuild/protobuf";
-import { MountSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type WorkloadState, MountSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppRecordSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { Serving } from "../../cluster/core/routing/service_plan.ts";
 import { AppMemory } from "./app_memory.ts";
@@ -385,7 +385,7 @@ Deno.test("the old replica gets the mirrors of a node that fails during an updat
   assert.deepEqual([bench.phase, bench.running, bench.stopped.has(id)], ["failed", [], false]);
   // The cluster reschedules the new replica, with a mirror.
   bench.dataOn = "n3";
-  for (const status of ["starting", "running"]) {
+  for (const status of ["starting", "running"] as const) {
     assert.equal(bench.stopped.has(id), false);
     bench.instances.set(id, {
       ...instance,
@@ -706,7 +706,7 @@ Deno.test("a removal stops a dependency once the processes of its dependents hav
     workload.sourceRequest!.replica!.service === "web"
   )!;
   bench.app = create(AppRecordSchema, { ...bench.app!, isRemoving: true });
-  const stepsAfter = (state: { reasonCode: string }) => {
+  const stepsAfter = (state: { reasonCode: WorkloadState["reasonCode"] }) => {
     bench.instances.set(web.workload.id, {
       ...web,
       workload: { ...web.workload, status: "stopping", ...state },
@@ -723,7 +723,7 @@ Deno.test("a removal stops a dependency once the processes of its dependents hav
 /** Simulates a node that fails after it has published its only replica as stopping, but no tombstone. */
 function failWhileStopping(bench: AppBench): void {
   const [[id, instance]] = bench.instances;
-  const workload = { ...instance.workload, status: "stopping" };
+  const workload = { ...instance.workload, status: "stopping" as const };
   bench.instances.set(id, { ...instance, nodeId: "n3", isLive: false, workload });
   bench.down.add("n3");
   bench.changed();

@@ -1,4 +1,5 @@
 import { create } from "@bufbuild/protobuf";
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import {
   ReplicaSchema,
   type VmSpawnRequest,
@@ -463,7 +464,7 @@ export function ailingPrimary(
   if (!primary?.hasMirrors || primary.lacksMajority || !view.isLive(primary.nodeId)) return undefined;
   const { members: group } = groupWith(volumes, new Set(templates), requestedVolumes);
   const isUsed = [...instances].some(({ workload: { status, sourceRequest } }) =>
-    !["stopping", "completed", "failed"].includes(status) &&
+    !isOneOf(status, ["stopping", "completed", "failed"]) &&
     group.some((each) => shareData(each, sourceRequest!))
   );
   return !isUsed && decideFailover(template, { isMirrored: true, group }).failsOver

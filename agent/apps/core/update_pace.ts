@@ -3,6 +3,7 @@
  * docs/explanations/applications.md.
  */
 
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import type { AppRevision, Service, ServiceChange } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { writtenDirectories } from "../../spec/directories.ts";
 import { exclusiveShares } from "../../spec/shares.ts";
@@ -68,7 +69,7 @@ export function paceNotes(
   );
   const unrolled = services.filter(({ service, replicaIds }) =>
     !canRoll(service) && paceOf(service, { lanes: replicaIds.length }) !== undefined &&
-    changes.some((each) => each.service === service.name && ["update", "recreate"].includes(each.action))
+    changes.some((each) => each.service === service.name && isOneOf(each.action, ["update", "recreate"]))
   ).map(({ service }) =>
     `parallelism and delay have no effect on ${service.name}: ` +
     (service.isGlobal

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
+import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ServiceReleaseSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { LeftVolumes, type LeftVolumesOptions } from "./left_volumes.ts";
@@ -11,7 +12,7 @@ interface Cluster {
   copies: Record<string, string[]>;
   down?: string[];
   /** Status of a workload on n1 that mounts the volume "pg". */
-  user?: string;
+  user?: WorkloadState["status"];
   replicaIds?: string[];
   cordoned?: string[];
   constraints?: string[];

@@ -1,3 +1,4 @@
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import type { Dependency, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
@@ -79,7 +80,7 @@ export class ReplicaStops {
     // Include the replicas of all revisions, because several can be running, for example after a failed
     // rollout.
     const instances = core.replicas(name).filter((instance) =>
-      !hasEnded(instance.workload) && !["stopped", "stopping"].includes(instance.workload.status) &&
+      !hasEnded(instance.workload) && !isOneOf(instance.workload.status, ["stopped", "stopping"]) &&
       (services.length === 0 || services.includes(replicaOf(instance).service))
     );
     const away = instances.find(({ isLive }) => !isLive);

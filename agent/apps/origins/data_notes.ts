@@ -1,3 +1,4 @@
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import type { Plan, Service, ServiceChange } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { commonDirectory, namedNode, pinnedDirectories, writtenDirectories } from "../../spec/directories.ts";
 import { exclusiveShares, mountedShares } from "../../spec/shares.ts";
@@ -74,7 +75,7 @@ function directoryNote(
     : nodes.size === 0
     ? `will stay on the node on which it first uses ${directories}`
     : `stays on ${[...nodes].join(" and ")}, where its data in ${directories} is`;
-  const stopsFirst = ["update", "recreate"].includes(action) && !startFirst &&
+  const stopsFirst = isOneOf(action, ["update", "recreate"]) && !startFirst &&
     writtenDirectories(template).length > 0;
   const isRisk = named === undefined ? known.some(({ nodeId }) => !isReachable(nodeId)) : left !== undefined;
   return [{

@@ -1,4 +1,5 @@
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import {
   type Merge,
   type RolloutEventSchema,
@@ -126,7 +127,7 @@ function readyTimeoutCheck(
     // stopping the old replicas do not count towards it.
     const hasBegun = outcomeOf(name, revision, store) !== undefined ||
       core.replicas(name).some(({ workload: { status, health, sourceRequest } }) =>
-        sourceRequest?.replica?.revision === revision && ["running", "backing-off"].includes(status) &&
+        sourceRequest?.replica?.revision === revision && isOneOf(status, ["running", "backing-off"]) &&
         health !== "healthy"
       );
     const isPulling = core.replicas(name).some(({ workload }) => workload.status === "starting");

@@ -228,7 +228,7 @@ export class AppStates {
 }
 
 /** Returns the status of an application that has no problems: "running", "sleeping", "partly stopped" or "stopped". */
-function activityOf(services: readonly ServiceState[], observed: Observed): string {
+function activityOf(services: readonly ServiceState[], observed: Observed): AppState["status"] {
   const active = services.flatMap(({ workloadIds }) => workloadIds)
     .flatMap((id) => observed.instances.get(id)?.workload ?? []).filter(isRunning);
   if (services.some(({ stopped }) => stopped > 0)) return active.length > 0 ? "partly stopped" : "stopped";
@@ -239,7 +239,7 @@ function activityOf(services: readonly ServiceState[], observed: Observed): stri
  * Returns an application's status if its cluster records alone determine it, as for "removing". Returns
  * undefined if the status depends on the state of the replicas.
  */
-function statusOf(record: AppRecord, rollout: AppRollout | undefined): string | undefined {
+function statusOf(record: AppRecord, rollout: AppRollout | undefined): AppState["status"] | undefined {
   if (record.isRemoving) return "removing";
   if (rollout?.revision !== record.revision || rollout.phase === "rolling") return "rolling out";
   if (rollout.serving === "") return "failed";
@@ -261,7 +261,7 @@ function lineageOf(revisions: readonly StoredRevision[], desired: string): Set<s
 
 function revisionState(
   { number, createdAtMs, createdBy, cause, services, previous }: AppRevision,
-  { before, status, problem }: { before: AppRevision | undefined; status: string; problem: string },
+  { before, status, problem }: { before: AppRevision | undefined; status: RevisionState["status"]; problem: string },
 ): RevisionState {
   // If the previous revision has been garbage-collected, the changes are unknown.
   const changes = before === undefined && previous !== ""

@@ -195,7 +195,7 @@ Deno.test("rule 2c: a gap in the differences is repaired by a fetch within a sec
   bench.feed("a", a.localChanged(START_MS, local([workload("aaaaaaaaaaaa", { status: "starting" })])));
   bench.feed("b", b.localChanged(START_MS, local([])));
   bench.advance(10_000);
-  const said = ["running", "starting", "backing-off"].map((status) => {
+  const said = (["running", "starting", "backing-off"] as const).map((status) => {
     const effects = a.localChanged(bench.nowMs, local([workload("aaaaaaaaaaaa", { status })]));
     return effects.find((effect) => effect.kind === "event")!;
   });

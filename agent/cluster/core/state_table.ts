@@ -470,8 +470,8 @@ export class Interner {
     return state;
   }
 
-  #string(text: string): string {
-    return keep(this.#strings, text, () => text);
+  #string<Text extends string>(text: Text): Text {
+    return keep(this.#strings, text, () => text) as Text;
   }
 
   #list(list: string[]): string[] {

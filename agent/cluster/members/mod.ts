@@ -5,6 +5,7 @@
  * including changes that the node missed while it was offline.
  */
 
+import type { Member } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import type { Serf } from "../../../gossip/serf.ts";
 import { AbortScope, sleepUnref } from "../../../runtime/lib/async.ts";
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
@@ -74,7 +75,7 @@ export interface MemberGossip {
   readonly self: { id: string };
   readonly keys: readonly Uint8Array[];
   readonly serf: Pick<Serf, "replaceKeys">;
-  members(): ReadonlyMap<string, { id: string; address: HostPort; status: string }>;
+  members(): ReadonlyMap<string, { id: string; address: HostPort; status: Member["status"] }>;
   listen(listener: { members(): void }): () => void;
   keepJoining(addresses: readonly string[]): void;
 }

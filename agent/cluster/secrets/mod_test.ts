@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
-import {
+import { type WorkloadState,
   VmSpawnRequestSchema,
   WorkloadStateSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -73,7 +73,7 @@ Deno.test("secrets are sealed, and those in use cannot be removed", async () => 
   const record = records.get("secret/db")!;
   assert.equal(record.isSealed, true);
   assert.equal(new TextDecoder().decode(records.open(record)), "second");
-  const use = (fields: object, status = "running") => {
+  const use = (fields: object, status: WorkloadState["status"] = "running") => {
     const sourceRequest = create(VmSpawnRequestSchema, { imageRef: "a:1", ...fields });
     const workload = create(WorkloadStateSchema, { id: "aaaaaaaaaaaa", status, sourceRequest });
     workloads.push({ nodeId: "1", nodeName: "n1", isSelf: true, isLive: true, workload } as ListedInstance);

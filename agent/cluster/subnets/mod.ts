@@ -7,6 +7,7 @@
 
 import { isIPv4 } from "node:net";
 import { Mutex } from "async-mutex";
+import type { Member } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { overlaps, prefixOf } from "../../../runtime/lib/cidr.ts";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { networkSize } from "../../../runtime/lib/ipv4.ts";
@@ -33,7 +34,7 @@ const RETRY_MS = 10_000;
 interface SubnetGossip {
   members(): ReadonlyMap<
     string,
-    { id: string; name: string; status: string; tags: Readonly<Record<string, string>> }
+    { id: string; name: string; status: Member["status"]; tags: Readonly<Record<string, string>> }
   >;
   listen(listener: { memberEvent(member: unknown, what: string): void }): () => void;
 }

@@ -5,6 +5,7 @@
  */
 
 import { Mutex } from "async-mutex";
+import type { TunnelPath } from "../../../proto/gen/hypercore/v1/tunnel_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { LanAddress } from "../../../runtime/network/floating/mod.ts";
@@ -67,7 +68,7 @@ export interface IngressOptions {
    * The tunnel paths from this node to the workloads of other nodes, by node id; see `NodeTunnel`. Absent if
    * the nodes share one network.
    */
-  tunnel?: { pathTo(nodeId: string): { status: string } | undefined; suspect(nodeId: string): void };
+  tunnel?: { pathTo(nodeId: string): Pick<TunnelPath, "status"> | undefined; suspect(nodeId: string): void };
   /** Returns the machine's addresses, excluding floating addresses. */
   machineNetwork: () => MachineNetwork;
   /** Publishes this node's state to the cluster, including the tags from {@linkcode Ingress.tags}. */

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
+import type { Finding } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { TroubleSchema, WebhookSchema } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
@@ -20,7 +21,7 @@ const origin = { cluster: "example.com", node: "n1", headcount: { alive: 3, know
 
 /** Returns an assessment in which the application shop has a status of findings, or is "well" or "undecided". */
 function assessmentOf(status: string): Assessment {
-  const line = { topic: "application", subject: "shop", text: "it is down", remedy: "mend it" };
+  const line = { topic: "application" as const, subject: "shop", text: "it is down", remedy: "mend it" };
   const findings: Finding[] = status === "warning" || status === "critical" ? [{ ...line, status }] : [];
   return { findings, isOver: () => status === "well" };
 }
@@ -64,7 +65,7 @@ Deno.test("only lasting changes are reported, until the receiver accepts them", 
 });
 
 Deno.test("a message begins with the three answers, and lists effects below their cause", () => {
-  const alert = (topic: string, subject: string, more: Partial<Alert>): Alert => ({
+  const alert = (topic: Finding["topic"], subject: string, more: Partial<Alert>): Alert => ({
     ...create(TroubleSchema, { topic, subject, status: "critical", text: "it is down", gist: "it is down" }),
     state: "firing",
     ...more,

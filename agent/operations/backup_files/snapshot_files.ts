@@ -8,6 +8,7 @@
  * @module
  */
 import { posix } from "node:path";
+import type { BackupFile } from "../../../proto/gen/hypercore/v1/backup_files_pb.ts";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { snapshotArgument } from "../../storage/backups/repository.ts";
@@ -32,7 +33,7 @@ const SPECIAL_BITS = [[1 << 23, 0o4000], [1 << 22, 0o2000], [1 << 20, 0o1000]];
 export interface SnapshotFile {
   /** Absolute path in the snapshot. */
   path: string;
-  type: string;
+  type: BackupFile["type"];
   sizeBytes: number;
   mode: number;
   uid: number;

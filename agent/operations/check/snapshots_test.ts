@@ -32,7 +32,7 @@ Deno.test("the volumes of a group share its outcome even if no workload mounts t
 Deno.test("a snapshot has the outcome of an interrupted move, and its instance on the new node", () => {
   const next = { id: "a", name: "a", holder: "n2", priorLeaseMs: 0 };
   const register = { ...next, holder: "n1", joint: { id: "s", volumes: ["a"], isDecided: true, next } };
-  const instances = [["n1", "stopping"], ["n2", "running"]].map(([nodeId, status]) => ({
+  const instances = ([["n1", "stopping"], ["n2", "running"]] as const).map(([nodeId, status]) => ({
     nodeId,
     workload: create(WorkloadStateSchema, { status, sourceRequest: {} }),
   }));

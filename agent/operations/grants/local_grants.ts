@@ -1,4 +1,5 @@
 import { create } from "@bufbuild/protobuf";
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import {
   type GrantUsers,
   GrantUsersSchema,
@@ -153,7 +154,7 @@ export class LocalGrants {
     const before = [...after, ...entries.filter((entry) => !isClusterGrant(splitEntry(entry).what))];
     const users: User[] = [];
     for (const workload of manager.list()) {
-      if (workload.record.outcome !== undefined || ["stopped", "stopping"].includes(workload.phase)) continue;
+      if (workload.record.outcome !== undefined || isOneOf(workload.phase, ["stopped", "stopping"])) continue;
       const lacked = await lackedBy(workload, before);
       const grants = [
         ...(await lackedBy(workload, after)).filter((grant) => !lacked.includes(grant)),

@@ -214,7 +214,7 @@ Deno.test("a stored note tells the absence of its node, also if 0.5.0 has stored
   const note = { case: "note", value: "n2 is quiet" } as const;
   const stored = storedEvent({ atMs: 1n, event: note, absence: "silent" }, () => false);
   const old = ["sends no heartbeats", "failed", "takes no new workloads"]
-    .map((what) => ({ ...stored, what: `Node "n2" ${what}`, publicLength: undefined, absence: "" }));
+    .map((what) => ({ ...stored, what: `Node "n2" ${what}`, publicLength: undefined, absence: "" as const }));
   assert.deepEqual([stored, ...old].map((each) => clusterEvent(each).absence), [
     "silent",
     "silent",

@@ -1,3 +1,4 @@
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { isHealthy, servesUnchecked } from "../../cluster/core/instances.ts";
@@ -77,7 +78,7 @@ export class Observer {
     if (record !== undefined && !record.isRemoving) return this.#application(subject, nowMs);
     const { sourceRequest: request, status = "" } = core.reads.instances(subject)[0]?.workload ?? {};
     const isWanted = request !== undefined && request.replica === undefined && request.job === undefined &&
-      !["stopped", "stopping", "completed"].includes(status);
+      !isOneOf(status, ["stopped", "stopping", "completed"]);
     const services = isWanted ? [{ name: "", replicas: [this.#replica(subject, nowMs)], others: [] }] : [];
     return { subject, name: request?.name ?? "", services, respawns: this.#options.respawns };
   }

@@ -1,4 +1,5 @@
 import { create } from "@bufbuild/protobuf";
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import { ReplicaSchema, type VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { desiredReplicas } from "../../apps/core/situation.ts";
@@ -113,7 +114,7 @@ function dormant(
   { cluster: { core }, desired: { apps, schedules } }: RemovalContext,
 ): Named[] {
   const active = new Set(
-    core.list().filter(({ workload }) => !["stopped", "completed", "failed"].includes(workload.status))
+    core.list().filter(({ workload }) => !isOneOf(workload.status, ["stopped", "completed", "failed"]))
       .map(({ workload }) => workload.id),
   );
   const replicas = [...apps.names].flatMap((application) => {

@@ -34,7 +34,7 @@ async function startScheduler(parts: Partial<SchedulerOptions> = {}) {
     recordSync: { isBehind: false },
     core: { list: () => runs.toSorted((a, b) => hourOf(a) - hourOf(b)), unreachable: () => [] },
     spawn({ job, requestId }) {
-      const workload = { id: requestId, status: "completed", sourceRequest: { job } };
+      const workload = { id: requestId, status: "completed" as const, sourceRequest: { job } };
       runs.push(fake<ListedInstance>({ isLive: true, workload }));
       return Promise.resolve();
     },
@@ -77,7 +77,7 @@ Deno.test("the runs of a clock that was ahead do not displace later ones", async
   for (const hour of [9_001, 9_002, 9_003]) {
     const workload = {
       id: `${hour}`,
-      status: "completed",
+      status: "completed" as const,
       sourceRequest: { job: { scheduleId: "s", dueMs: BigInt(hour * HOUR_MS) } },
     };
     test.runs.push(fake<ListedInstance>({ isLive: true, workload }));

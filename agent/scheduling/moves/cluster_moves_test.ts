@@ -42,11 +42,11 @@ function movesWith(states: State[], others: ListedInstance[] = []): ClusterMoves
 }
 
 Deno.test("a moved workload is healthy only after its health check has passed", async () => {
-  const starting = { status: "starting" };
-  const checked = { status: "running", health: "starting" };
+  const starting = { status: "starting" as const };
+  const checked = { status: "running" as const, health: "starting" as const };
   assert.equal(await healthFailure(starting, checked, { status: "running", health: "healthy" }), undefined);
   assert.equal(await healthFailure(checked, { status: "completed", reason: "exit code 0" }), undefined);
-  const unhealthy = { status: "running", health: "unhealthy", healthReason: "exit code 1" };
+  const unhealthy = { status: "running" as const, health: "unhealthy" as const, healthReason: "exit code 1" };
   assert.equal(await healthFailure(starting, unhealthy), "exit code 1");
   assert.equal(
     await healthFailure(checked, {
@@ -59,7 +59,7 @@ Deno.test("a moved workload is healthy only after its health check has passed", 
 });
 
 Deno.test("the wait for a moved workload ends if its instance or its node is lost", async () => {
-  const checked = { status: "running", health: "starting" };
+  const checked = { status: "running" as const, health: "starting" as const };
   assert.equal(await healthFailure("gone", checked, "gone"), "it was stopped");
   assert.equal(await healthFailure(checked, "unreachable"), "the node is unreachable");
 });

@@ -1,3 +1,4 @@
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import { type HomeGroup, HomeService } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -285,5 +286,5 @@ function keyOf({ name }: HomeGroup, { application, askedAtMs }: Home): string {
  * node). The replica must be running or asleep. A move restarts it, so its restart policy must not be "no".
  */
 function canReturn({ isLive, workload: { status, sourceRequest } }: ListedInstance): boolean {
-  return isLive && ["running", "sleeping"].includes(status) && sourceRequest!.restart !== "no";
+  return isLive && isOneOf(status, ["running", "sleeping"]) && sourceRequest!.restart !== "no";
 }

@@ -1,4 +1,5 @@
 import type { ServiceImpl } from "@connectrpc/connect";
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import type { AppRollout } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { HomeService } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { callerOf } from "../../cluster/peer/mod.ts";
@@ -113,7 +114,7 @@ export function workOn(
     apps.rollout(spec.replica!.application)?.value.suspendedIds.includes(id);
   const isSettled = users.filter(isStoppedReplica).every(isNoted) &&
     users.every(({ phase, hold, record }) =>
-      !["starting", "stopping"].includes(phase) && !hold && !record.takenFrom
+      !isOneOf(phase, ["starting", "stopping"]) && !hold && !record.takenFrom
     );
   return isSettled ? undefined : "its services have started or stopped";
 }

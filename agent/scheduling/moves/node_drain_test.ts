@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import type { MoveEvent } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
@@ -14,7 +15,7 @@ const HOUR_MS = 3_600_000;
 const STEP_MS = 1_000;
 
 /** Starts the drain loop of a node with the workload "web". Each attempt to move "web" takes the steps in `node.steps`. */
-function scene(steps: string[], stored?: StoredDrain) {
+function scene(steps: MoveEvent["step"][], stored?: StoredDrain) {
   const node = { steps, attempts: 0, ids: ["web"], drain: stored, uncordoned: new AbortController() };
   const pendingMoves = new PendingMoves(() => {});
   const drain = new NodeDrain(fake<NodeDrainOptions>({

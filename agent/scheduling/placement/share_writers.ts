@@ -5,6 +5,7 @@
  *
  * @module
  */
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
 import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -102,7 +103,7 @@ export class ClusterShareWriters implements ShareWriters {
       // cannot write unnoticed, because its node runs this same check before restarting it.
       const isStoppedForMove = (other: WorkloadState) =>
         isLive && other.id === workload.id && other.generation < generation &&
-        ["backing-off", "stopping"].includes(other.status);
+        isOneOf(other.status, ["backing-off", "stopping"]);
       const mayWrite = (other: WorkloadState) =>
         other.sourceRequest?.replica?.slotId === replica!.slotId && !hasEnded(other) &&
         exclusiveShares(other.sourceRequest).length > 0 && !isStoppedForMove(other);

@@ -1,3 +1,4 @@
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import type { BackupTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
@@ -312,7 +313,7 @@ export class Backups implements AsyncDisposable {
     return this.#options.manager.list().flatMap((workload) => {
       const { id, spec: { backup: plan, mounts, replica }, record, phase } = workload;
       if (plan === undefined || record.outcome !== undefined || volumeNames(mounts).length === 0) return [];
-      if (!["running", "sleeping", "stopped"].includes(phase)) return [];
+      if (!isOneOf(phase, ["running", "sleeping", "stopped"])) return [];
       // Skip a workload whose move has not finished. This node is not the volumes' primary yet, and would
       // find no earlier backups.
       if (record.takenFrom !== undefined) return [];

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
-import {
+import { type WorkloadState,
   type VmSpawnRequest,
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -22,7 +22,7 @@ import {
 
 type Request = Exclude<MessageInitShape<typeof VmSpawnRequestSchema>, VmSpawnRequest>;
 /** A workload's request, with its node and state if they are not the default. */
-type Workload = Request & { nodeId?: string; status?: string; mirrored?: boolean };
+type Workload = Request & { nodeId?: string; status?: WorkloadState["status"]; mirrored?: boolean };
 
 const REPLICA = { imageRef: "web:1", imageDigest: "loaded", replica: { application: "shop" } };
 const PULLED = { ...REPLICA, imageRef: "nginx", imageDigest: "pulled" };
@@ -125,14 +125,14 @@ Deno.test("a pulled image gets a spare if it can fail over and only one node has
   };
   const volume = { mounts: [{ type: "volume", source: "pg" }] };
   assert.equal(await count([{ replica: undefined }], { [TAG.respawn]: "1" }), 1);
-  for (const kept of [{ runtime: { name: "vm" } }, { status: "stopped" }, { ...volume, backup: {} }]) {
+  for (const kept of [{ runtime: { name: "vm" } }, { status: "stopped" as const }, { ...volume, backup: {} }]) {
     assert.equal(await count([kept]), 1, JSON.stringify(kept));
   }
   assert.equal(await count([{}, { nodeId: "n1", status: "starting" }]), 1);
   assert.equal(await count([{}, { nodeId: "n1" }]), 0);
   const others = [
-    { status: "starting" },
-    { status: "completed" },
+    { status: "starting" as const },
+    { status: "completed" as const },
     { replica: undefined },
     { node: "n0" },
     { restart: "no" },

@@ -5,7 +5,7 @@
  * performs the mounts.
  */
 
-import {
+import { type CoverStatus,
   CoverService,
   FindWritersRequestSchema,
   IdentifiedPathSchema,
@@ -265,7 +265,7 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
 
   async #status(managed: ManagedDirectory) {
     const { live } = mountsOfManagedDirectory(managed);
-    const state = !managed.isTaken ? "pending" : live ? "live" : "away";
+    const state: CoverStatus["state"] = !managed.isTaken ? "pending" : live ? "live" : "away";
     const directory = await this.#describe(managed);
     const { path, volume, original, problem, lateChanges } = directory;
     const warnings = [

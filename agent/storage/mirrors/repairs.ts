@@ -1,3 +1,4 @@
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -229,7 +230,7 @@ export class Repairs {
     // to have mirrors must not depend on that node, which may be shut down next.
     if (
       this.#movePeer?.role === "source" && isSingleImage(this.#mount.value) &&
-      this.#groupUsers().some(({ phase }) => ["running", "sleeping", "stopped"].includes(phase))
+      this.#groupUsers().some(({ phase }) => isOneOf(phase, ["running", "sleeping", "stopped"]))
     ) {
       this.#movePeer = undefined;
     }

@@ -1,3 +1,4 @@
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
@@ -77,7 +78,7 @@ export class DirectorySharers implements Disposable {
 
   #candidates(): Workload[] {
     return this.#options.manager.list().filter(({ phase, spec }) =>
-      ["running", "sleeping"].includes(phase) && boundPaths(spec.mounts).length > 0
+      isOneOf(phase, ["running", "sleeping"]) && boundPaths(spec.mounts).length > 0
     );
   }
 

@@ -53,7 +53,7 @@ export class VolumeOperations {
    * Returns the running operations, oldest first. A total that has been exceeded is reported as 0, which
    * means unknown.
    */
-  list(): (OperationState & { volume: string })[] {
+  list(): (OperationState & { volume: string; kind: OperationKind })[] {
     return Array.from(this.#running, ({ meter, totalBytes, ...names }) => ({
       ...names,
       doneBytes: Math.round(meter.bytes),

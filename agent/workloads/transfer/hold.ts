@@ -1,3 +1,4 @@
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import { allDone } from "../../../runtime/lib/async.ts";
 import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { retry } from "../../../runtime/lib/retry.ts";
@@ -58,7 +59,7 @@ export async function holdWorkload(
   for (const each of members) each.hold = { ...successor, leaderId, volumes, incarnation, cancel() {} };
   const end = (member: Workload, { hold } = member) =>
     context.queue.run(member.id, async () => {
-      const isServing = ["running", "sleeping", "backing-off"].includes(member.phase);
+      const isServing = isOneOf(member.phase, ["running", "sleeping", "backing-off"]);
       if (hold === undefined || member.hold !== hold || !isServing) {
         throw refusal(member.id, `it is ${member.phase}`);
       }

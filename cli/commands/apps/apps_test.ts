@@ -6,7 +6,7 @@ import { runCli } from "../../testing/run_cli.ts";
 const SHOP = {
   name: "shop",
   revision: 4n,
-  status: "running",
+  status: "running" as const,
   services: [
     {
       name: "db",
@@ -26,8 +26,8 @@ const REVISION = {
   createdAtMs: BigInt(Date.now() - 5 * 86_400_000 - 3_600_000),
   createdBy: "ann",
   cause: "deploy",
-  status: "serving",
-  changes: [{ service: "web", action: "update" }, { service: "db", action: "keep" }],
+  status: "serving" as const,
+  changes: [{ service: "web", action: "update" as const }, { service: "db", action: "keep" as const }],
 };
 
 function list({ application }: { application: string }) {
@@ -46,7 +46,7 @@ Deno.test("apps lists applications, and the services, data and revisions of one"
   assert.match(out, /^shop: running\nhttp:/);
   assert.match(out, /^db +postgres:16 +1\/1 +d1 +shop_pg on n1$/m);
   assert.match(out, /^4 +5d +ann +deploy +serving +update web$/m);
-  const applications = [{ ...SHOP, status: "down", troubles: ["db is down"], problem: "it is unhealthy" }];
+  const applications = [{ ...SHOP, status: "down" as const, troubles: ["db is down"], problem: "it is unhealthy" }];
   await using broken = await serveFakeApi({ apps: { list: () => ({ applications }) } });
   assert.match(
     (await runCli(["apps", "shop", "--api", broken.address])).out,
@@ -70,7 +70,7 @@ Deno.test("apps begins with the three answers and the problems, and keeps them o
       listFindings({ application }) {
         if (isFailing) throw new ConnectError("it is busy", Code.Unavailable);
         asked.push(application);
-        const down = { status: "critical", text: "it is down", remedy: "start n1" };
+        const down = { status: "critical" as const, text: "it is down", remedy: "start n1" };
         return {
           answers: {
             running: { text: "shop/db is down." },
@@ -107,7 +107,7 @@ Deno.test("a rollout shows its plan, its progress and its result", async () => {
       { service: "db", action: "keep" },
       {
         service: "web",
-        action: "update",
+        action: "update" as const,
         fields: [
           { field: "replicas", before: "2", after: "3" },
           { field: "env A", before: "***", after: "***" },
@@ -170,7 +170,7 @@ Deno.test("an interrupt ends the command, but not the rollout", async () => {
       list,
       async *remove(_request, { signal }) {
         yield {
-          event: { case: "plan" as const, value: { changes: [{ service: "web", action: "remove" }] } },
+          event: { case: "plan" as const, value: { changes: [{ service: "web", action: "remove" as const }] } },
         };
         await new Promise((resolve) => signal.addEventListener("abort", resolve));
       },
@@ -239,7 +239,7 @@ Deno.test("events of an application are those of its replicas and rollouts", asy
     sourceRequest: { replica: { application: "shop", service, slot: 1 } },
   });
   let workloads = [replica("d1", "db"), { id: "x1" }];
-  const workload = (id: string) => ({ case: "workload" as const, value: { id, type: "started" } });
+  const workload = (id: string) => ({ case: "workload" as const, value: { id, type: "started" as const } });
   const note = (value: string) => ({ case: "note" as const, value });
   await using api = await serveFakeApi({
     cluster: { list: () => ({ states: [{ node: { name: "n1" }, workloads }] }) },

@@ -24,7 +24,7 @@ Deno.test("deploy seeds volumes from directories, and then rolls the application
       async *deploy({ application, dryRun }) {
         const [web] = application!.services;
         calls.push(`${dryRun ? "check" : "deploy"} ${application!.name} ${web.template.imageRef}`);
-        const changes = [{ service: "web", action: "create" }];
+        const changes = [{ service: "web", action: "create" as const }];
         yield await Promise.resolve({ event: { case: "plan" as const, value: { revision: 1n, changes } } });
         if (!dryRun) yield { event: { case: "outcome" as const, value: { revision: 1n } } };
       },

@@ -172,7 +172,7 @@ Deno.test("restore advises up if a service fails on a restored managed directory
 
 Deno.test("apps shows that an application was restored", async () => {
   const services = [{ name: "db", restoredAtMs: { shop_db: atMs } }];
-  const apps = { list: () => ({ applications: [{ name: "shop", status: "running", services }] }) };
+  const apps = { list: () => ({ applications: [{ name: "shop", status: "running" as const, services }] }) };
   for (const args of [["apps"], ["apps", "shop"]]) {
     assert.match(
       (await against({ apps }, args)).out,

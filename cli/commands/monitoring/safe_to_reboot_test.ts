@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { against } from "../../testing/against.ts";
 
-const IN_SYNC = [{ node: "n1", state: "in sync" }, { node: "n2", state: "in sync" }];
+const IN_SYNC = [{ node: "n1", state: "in sync" as const }, { node: "n2", state: "in sync" as const }];
 const VOLUME = {
   name: "wiki.srv.wiki--node",
   folder: "/srv/wiki",
@@ -17,8 +17,8 @@ function check(
 ) {
   const members = ["n1", "n2", "n3"].map((name) => ({
     name,
-    status: "alive",
-    kind: "hypercore",
+    status: "alive" as const,
+    kind: "hypercore" as const,
     verified: true,
   }));
   return against({

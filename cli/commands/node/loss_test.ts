@@ -4,10 +4,10 @@ import { against } from "../../testing/against.ts";
 import { serveFakeApi } from "../../testing/fake_api.ts";
 import { type CliWorld, runCli } from "../../testing/run_cli.ts";
 
-const OK = { status: "ok", topic: "node", subject: "n1", text: "fine" };
+const OK = { status: "ok" as const, topic: "node" as const, subject: "n1", text: "fine" };
 const LOST = {
-  status: "critical",
-  topic: "application",
+  status: "critical" as const,
+  topic: "application" as const,
   subject: "shop",
   text: "bad",
   remedy: "act",

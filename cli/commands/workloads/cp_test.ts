@@ -95,7 +95,7 @@ Deno.test("a copy from a backup that breaks off fails, and leaves no local file"
     },
   };
   const files = {
-    stat: ({ path }: { path: string }) => ({ type: path === "/" ? "directory" : "" }),
+    stat: ({ path }: { path: string }) => ({ type: path === "/" ? "directory" : "" } as const),
     write: (requests: AsyncIterable<unknown>) => Array.fromAsync(requests).then(() => ({})),
   };
   const copyTo = (target: string) =>

@@ -1,3 +1,4 @@
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import { rangeText } from "../../../agent/spec/ports.ts";
 import { listedName, replicaName } from "../../../agent/spec/replica_name.ts";
 import { hasReason } from "../../../agent/spec/state_reasons.ts";
@@ -182,8 +183,8 @@ export function restartsText({ status, restarts, exitReason }: WorkloadJson): st
   return exitReason === undefined || hasStopped(status) ? String(restarts) : `${restarts} (${exitReason})`;
 }
 
-function hasStopped(status: string): boolean {
-  return ["backing-off", "completed", "failed"].includes(status);
+function hasStopped(status: WorkloadState["status"]): boolean {
+  return isOneOf(status, ["backing-off", "completed", "failed"]);
 }
 
 /** Returns the next due time of a schedule, and the result of its last run. */

@@ -62,8 +62,8 @@ Deno.test("list shows why a workload has ended beside its status", async () => {
     { id: "w8", status: "failed", exitCode: 1, reason: "it gave up" },
     { id: "w4", status: "backing-off", exitCode: 1, reason: "Cannot restart it: the disk is full" },
     { id: "w5", status: "unreachable", health: "healthy" },
-  ];
-  const cluster: FakeApi["cluster"] = { list: () => ({ states: [{ workloads }] }) };
+  ] as const;
+  const cluster: FakeApi["cluster"] = { list: () => ({ states: [{ workloads: [...workloads] }] }) };
   const { out } = await against({ cluster }, ["list"]);
   assert.match(out, /^w1 .* failed \(out of memory\) +- +0 .*\nw2 .* running +- +2 \(unhealthy\) /m);
   assert.match(out, /^w5 .* unreachable +- /m);

@@ -112,7 +112,7 @@ Deno.test("spawn shows progress on a terminal only, and erases it", async () => 
     async *spawn() {
       const progress = {
         digest: "sha256:0123456789abcdef",
-        status: "downloading",
+        status: "downloading" as const,
         bytes: 1024n,
         totalBytes: 2048n,
         bytesPerSecond: 512n,

@@ -31,7 +31,7 @@ export function operationText(state: OperationState): string {
   const { kind, node, doneBytes, totalBytes, bytesPerSecond } = state;
   const seconds = remainingSeconds(state);
   return [
-    `${ACTIONS[kind as OperationKind]} ${node}`,
+    `${ACTIONS[kind as OperationKind] ?? `${kind} on`} ${node}`,
     formatBytes(doneBytes) + (totalBytes > 0 ? ` of ${formatBytes(totalBytes)}` : ""),
     `${formatBytes(bytesPerSecond)}/s`,
     ...seconds === undefined ? [] : [`${remainingText(seconds)} left`],

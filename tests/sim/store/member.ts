@@ -233,7 +233,7 @@ export class StoreMember {
       servingIds: services.flatMap(({ replicaIds }) => replicaIds),
       servingServices: services.map(({ service }) => service.name),
     };
-    for (const fields of [{ phase: "rolling" }, { phase: "done", ...served }]) {
+    for (const fields of [{ phase: "rolling" }, { phase: "done", ...served }] as const) {
       const before = apps.rollout(name)?.value;
       await apps.putRollout(
         name,

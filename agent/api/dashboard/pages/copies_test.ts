@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { AppStateSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { VolumeSchema } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { type VolumeCopy, VolumeSchema } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { dataOf } from "./copies.ts";
 
 /** Describes the one volume or directory of an application, which is on n1. */
@@ -17,7 +17,7 @@ function describe(
   const copyStates = copies?.split(", ").map((each) => ({
     volume: key,
     node: each.slice(0, 2),
-    state: each.slice(3),
+    state: each.slice(3) as VolumeCopy["state"],
   }));
   const service = { volumes: { [key]: "n1" }, copyStates };
   const app = create(AppStateSchema, { services: [{ name: "a", ...service }, { name: "b", ...service }] });
@@ -39,7 +39,7 @@ Deno.test("a mirrored volume is safe only while all its copies are reachable and
     describe({ copies, down: ["n1"] }),
     "data | bad | 1 of 2 copies in sync | n1 unreachable, n2 in sync | New writes are only on n2.",
   );
-  const behind = { copies: [{ node: "n2", state: "catching up", progress: 0.4 }], minCopies: 2 };
+  const behind = { copies: [{ node: "n2", state: "catching up" as const, progress: 0.4 }], minCopies: 2 };
   assert.match(describe({ copies, listed: behind }), /n2 catching up \(40 %\) \| Writes wait until 2 copies/);
   assert.match(describe({ copies, listed: { wantedCopies: 3 } }), /warn \| 2 of 3 copies in sync/);
   const spare = { copies: `${copies}, n2 in sync`, listed: { wantedCopies: 3, hasSpare: true } };

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { ClusterEventSchema } from "../../../../proto/gen/hypercore/v1/cluster_event_pb.ts";
-import { IncidentSchema } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
+import { type Incident, IncidentSchema } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import { episodesOf, mergeEvents, periodOf } from "./past.ts";
 
 Deno.test("the timeline continues the stored events with the streamed ones", () => {
@@ -14,7 +14,7 @@ Deno.test("the timeline continues the stored events with the streamed ones", () 
 });
 
 Deno.test("one failure of a node is one episode, which lasts until its last incident ends", () => {
-  const incident = (kind: string, node: string, [startedAtMs, endedAtMs]: bigint[]) =>
+  const incident = (kind: Incident["kind"], node: string, [startedAtMs, endedAtMs]: bigint[]) =>
     create(IncidentSchema, { kind, node, startedAtMs, endedAtMs });
   const episodes = episodesOf([
     incident("node-down", "n1", [900_000n, 0n]),

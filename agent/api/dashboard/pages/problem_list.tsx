@@ -1,5 +1,6 @@
 import { Fragment } from "preact";
 import { useState } from "preact/hooks";
+import { isOneOf } from "../../../../runtime/lib/one_of.ts";
 import type { Answers, Finding } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { groupSimilar } from "../../../../runtime/lib/wording/repeats.ts";
 import { afterSubject, type Cause, causesOf, sharedOf } from "../../../operations/check/list/grouping.ts";
@@ -200,7 +201,7 @@ function wordingOf(like: readonly Finding[]): Pick<Finding, "text" | "remedy"> {
 
 /** Returns the link to the dashboard page of a finding's subject, or undefined if there is no such page. */
 function linkOf({ topic, subject }: Finding, { nodes, workloads }: Cluster): string | undefined {
-  if (["application", "replicas", "rollout"].includes(topic)) return linkTo("apps", subject);
+  if (isOneOf(topic, ["application", "replicas", "rollout"])) return linkTo("apps", subject);
   if (topic === "workload") {
     const workload = workloads.values().find(({ id, name }) => (name || id) === subject);
     return workload && linkTo("workloads", workload.id);

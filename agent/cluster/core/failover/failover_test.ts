@@ -291,7 +291,7 @@ Deno.test("a failed node's request is removed once its workload is stopped or st
 });
 
 const ADDRESS = "10.48.1.2";
-const mirrored = (status = "running") => {
+const mirrored = (status: WorkloadState["status"] = "running") => {
   const publish = [{ hostPort: 5432, port: 5432, protocol: "tcp" }];
   const sourceRequest = create(VmSpawnRequestSchema, { replica, mounts, publish });
   return workload(ID, { sourceRequest, mirrored: true, status, address: ADDRESS });

@@ -114,7 +114,7 @@ Deno.test("a silent machine loses its routes without a probe of its proxy", () =
 Deno.test("a replaced instance serves until its successor has its place, and never again", () => {
   for (const mirrored of [false, true]) {
     const shop = new Shop({ b: replica("web", { mirrored }) }).loseAgent("failed");
-    const targets = ["starting", "running", undefined].map((status) => {
+    const targets = (["starting", "running", undefined] as const).map((status) => {
       shop.runOn(
         "c",
         status === undefined ? undefined : replica("web", { mirrored, generation: 2n, status }),

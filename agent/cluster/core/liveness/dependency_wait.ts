@@ -4,6 +4,7 @@
  *
  * @module
  */
+import type { Dependency } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { isHealthy } from "../instances.ts";
 import { DEPENDENCY_READY_MS, DEPENDENCY_START_MS } from "../limits.ts";
@@ -12,7 +13,7 @@ import { DEPENDENCY_READY_MS, DEPENDENCY_START_MS } from "../limits.ts";
 export interface ServiceDependency {
   service: string;
   /** The state that the service must reach: "started", "healthy" or "completed". */
-  condition: string;
+  condition: Dependency["condition"];
 }
 
 /** A replica that dependent replicas may have to wait for. */
@@ -50,14 +51,14 @@ export function dependencyWait(
  * failed or unhealthy replica, because it may never recover.
  */
 export function isAboutToMeet(
-  condition: string,
-  { status, health }: { status: string; health?: string },
+  condition: Dependency["condition"],
+  { status, health }: { status: WorkloadState["status"]; health?: WorkloadState["health"] },
 ): boolean {
   if (status !== "running") return status === "starting";
   return condition === "completed" || (condition === "healthy" && health === "starting");
 }
 
-function meets(condition: string, state: WorkloadState): boolean {
+function meets(condition: Dependency["condition"], state: WorkloadState): boolean {
   if (condition === "completed") return false;
   return condition === "healthy" ? isHealthy(state) : state.status === "running";
 }

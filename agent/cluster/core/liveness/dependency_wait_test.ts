@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
+import type { Dependency } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import {
   MountSchema,
   ReplicaSchema,
@@ -21,7 +22,7 @@ function replica(service: string, state: Partial<WorkloadState> = {}): WorkloadS
 }
 
 /** Returns three nodes with these workloads. "web" depends on "db". */
-function shop(placed: Record<string, WorkloadState[]>, condition = "healthy") {
+function shop(placed: Record<string, WorkloadState[]>, condition: Dependency["condition"] = "healthy") {
   const bench = new Bench();
   bench.requests.dependenciesOf = ({ service }) => service === "web" ? [{ service: "db", condition }] : [];
   for (const { id, sourceRequest } of Object.values(placed).flat()) {
@@ -47,8 +48,8 @@ function shop(placed: Record<string, WorkloadState[]>, condition = "healthy") {
 }
 
 Deno.test("rule 4i: a replica fails over once its dependency meets the condition", () => {
-  const steps = [{ status: "starting" }, { health: "starting" }, { health: "healthy" }, {
-    status: "completed",
+  const steps = [{ status: "starting" as const }, { health: "starting" as const }, { health: "healthy" as const }, {
+    status: "completed" as const,
   }];
   for (const [condition, metAt] of Object.entries({ started: 1, healthy: 2, completed: 3 })) {
     const { run, fail, startsWithin } = shop({ a: [replica("db"), replica("web")] }, condition);

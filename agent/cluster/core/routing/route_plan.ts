@@ -1,5 +1,5 @@
 import { isIPv4 } from "node:net";
-import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { WorkloadState, VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { publishedDomains } from "../../../spec/domain.ts";
 import { overlap, parsePublished, type PublishedMapping } from "../../../spec/ports.ts";
 import { httpPortsOf, isPrivatePort } from "../../../spec/routing.ts";
@@ -58,9 +58,9 @@ export interface PlannedRoute extends PlannedDestination {
  * highest-ranked instance.
  */
 export interface PlannedOutage extends PlannedDestination {
-  status: string;
+  status: WorkloadState["status"];
   /** Result of the workload's health checks, if it is running. */
-  health: string;
+  health: WorkloadState["health"];
   /** Whether the workload's node is reachable. */
   isReachable: boolean;
   /** Exit code of the workload's last run, if it has ended. */

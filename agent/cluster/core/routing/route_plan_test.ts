@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import {
+import { type WorkloadState,
   PublishedPortSchema,
   Rank,
   ReplicaSchema,
@@ -62,7 +62,7 @@ Deno.test("a workload is routed by its id and name on each of its host ports", (
 
 Deno.test("rule 7b: only running instances on live nodes are routed to", () => {
   const { dead, plan, set } = planned();
-  for (const status of ["starting", "backing-off", "stopping"]) set(status, "n1", { status });
+  for (const status of ["starting", "backing-off", "stopping"] as const) set(status, "n1", { status });
   set("unchecked", "n1", { health: "starting" });
   set("w", "n1", { health: "healthy" });
   plan.update();
@@ -80,7 +80,7 @@ Deno.test("unhealthy replicas get requests and connections only while none is he
     publish: [{ hostPort: 5432, port: 5432 }],
     replica: { application: "shop", service: "web" },
   });
-  const receivers = (healths: Record<string, string>) => {
+  const receivers = (healths: Record<string, WorkloadState["health"]>) => {
     for (const [id, health] of Object.entries(healths)) set(id, "self", { sourceRequest, health });
     plan.update();
     return [plan.group("shop/").services[0].replicas, plan.published()[0].targets].map((all) =>

@@ -5,7 +5,7 @@ import {
   ReplicaSchema,
   type WorkloadState,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { HaltedReplicaSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { type AppRollout, HaltedReplicaSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../cluster_core.ts";
 import { MAX_SWITCH_MS } from "../limits.ts";
 import type { ServingRevision } from "./service_plan.ts";
@@ -105,8 +105,8 @@ Deno.test("clients wait for a restart, but not for a workload that keeps crashin
 
 Deno.test("nobody waits for a service that is stopped, ended or new", () => {
   const ends = [
-    { status: "backing-off", reason: "in other words", reasonCode: "stopped-on-request" },
-    ...["stopped", "completed", "failed"].map((status) => ({ status })),
+    { status: "backing-off", reason: "in other words", reasonCode: "stopped-on-request" } as const,
+    ...(["stopped", "completed", "failed"] as const).map((status) => ({ status })),
   ];
   for (const end of ends) {
     assert.equal(new Shop().runOn("b", web("old", end)), "refused", JSON.stringify(end));
@@ -169,7 +169,7 @@ Deno.test("an agent that starts during a switch lets clients wait", () => {
 Deno.test("a replica that an update halts after its failover returns only with a rollback", () => {
   const shop = new Shop(), { bench } = shop, generation = 2n;
   const halted = [create(HaltedReplicaSchema, { id: "old", generation, nodeId: "c" })];
-  const isRescheduledIn = (phase: string) => {
+  const isRescheduledIn = (phase: AppRollout["phase"]) => {
     for (const id of ["a", "c"]) {
       bench.feed(
         id,

@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { isOneOf } from "../../../../runtime/lib/one_of.ts";
 import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { copiesOf, minCopiesOf } from "../../../storage/volumes/core/mirroring.ts";
 import type { Finding } from "./finding.ts";
@@ -73,7 +74,7 @@ export function withCauses(
  */
 function fullDisksOf(findings: readonly Finding[], { nodes }: Snapshot): Map<string, string> {
   const full = findings.filter(({ topic, status }) =>
-    ["disk", "inodes"].includes(topic) && status === "critical"
+    isOneOf(topic, ["disk", "inodes"]) && status === "critical"
   );
   const topics = new Map(full.map(({ topic, subject }) => [subject, topic]));
   return new Map(

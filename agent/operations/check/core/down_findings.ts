@@ -4,6 +4,7 @@
  *
  * @module
  */
+import { isOneOf } from "../../../../runtime/lib/one_of.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { mergeSentences, withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
 import type { ListedInstance } from "../../../cluster/core/reads.ts";
@@ -41,7 +42,7 @@ export function downFindings(
 export function degradedFindings(applications: readonly AppReport[]): Finding[] {
   return applications.flatMap((application) => {
     const { name: subject, status, problem, problems, revision } = application;
-    if (["failed", "rolling out", "removing"].includes(status)) return [];
+    if (isOneOf(status, ["failed", "rolling out", "removing"])) return [];
     const found: Finding[] = [];
     const lesser = problems.filter((each) => !isAboutDownService(each, application));
     if (lesser.length > 0) {
@@ -92,7 +93,7 @@ function addsNews(report: Finding, verdict: Finding): boolean {
 
 function ofApplication(application: AppReport): Finding[] {
   const { name, status, problem, problems } = application;
-  const line = { ...status === "unhealthy" ? UNHEALTHY : DOWN, topic: "application", subject: name };
+  const line = { ...status === "unhealthy" ? UNHEALTHY : DOWN, topic: "application", subject: name } as const;
   if (status === "failed") {
     return [{
       ...line,
@@ -162,5 +163,5 @@ function shouldServe({ workload }: ListedInstance): boolean {
   if (status === "starting" || health === "starting") return restarts > 0 || generation > 1n;
   return status === "failed"
     ? request.restart !== "no"
-    : !["stopped", "stopping", "completed"].includes(status);
+    : !isOneOf(status, ["stopped", "stopping", "completed"]);
 }

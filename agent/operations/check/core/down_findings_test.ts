@@ -8,7 +8,7 @@ import { downFindings } from "./down_findings.ts";
 
 type State = MessageInitShape<typeof WorkloadStateSchema>;
 
-const RUNNING = { status: "running" }, WITH_VOLUME = { mounts: [{ type: "volume", source: "pg" }] };
+const RUNNING = { status: "running" as const }, WITH_VOLUME = { mounts: [{ type: "volume", source: "pg" }] };
 
 /** Returns the findings for a workload in this state: as the only replica of a service, and as a workload of `spawn`. */
 function textsOf(state: State, node: Partial<NodeFacts> = {}): string[] {
@@ -57,7 +57,7 @@ Deno.test("check fails with the cause while a service on a live node does not se
 });
 
 Deno.test("what is stopped, sleeps, has completed or needs no disk is no failure", () => {
-  for (const status of ["running", "stopped", "sleeping", "completed"]) {
+  for (const status of ["running", "stopped", "sleeping", "completed"] as const) {
     assert.deepEqual(textsOf({ status }), []);
   }
   assert.deepEqual(textsOf(RUNNING, { conditions: ["disk"] }), []);

@@ -144,7 +144,7 @@ Deno.test("check predicts for each kind of workload what the death of its node d
     [/^waits: .* 8 vCPUs/, (s) => web(s, { cores: 8 })],
     [
       /^down: down now: db, waiting for n2, n3$/,
-      (s) => [mirrored(s).state.status = "restarting", s.set(OTHERS, { life: "unreachable" })],
+      (s) => [mirrored(s).state.status = "backing-off", s.set(OTHERS, { life: "unreachable" })],
     ],
     [/^down: down now: web, waiting for n1$/, (s) => [web(s), s.set(["n1"], { life: "unreachable" })]],
   ];
@@ -202,7 +202,7 @@ Deno.test("a mirrored database that runs needs its mirror or a majority", () => 
   assert.equal(new Forecast(scene).ofNode("n2")[0].outcome, "waits");
   scene.set(["n2"], { life: "unreachable" });
   assert.doesNotMatch(linesOf(scene)[0], /^down/);
-  state.status = "restarting";
+  state.status = "backing-off";
   assert.match(linesOf(scene)[0], /^down/);
 });
 

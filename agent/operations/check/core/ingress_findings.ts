@@ -69,7 +69,7 @@ function electionFinding(
   const isCommand = subject === COMMAND;
   const does = isCommand ? "runs" : "holds";
   const flag = isCommand ? ["--entry-command", "FILE"] : ["--floating-address", subject];
-  const line = { topic: "entry", subject };
+  const line = { topic: "entry", subject } as const;
   const state = `${holder?.name ?? "no node"} ${does} it`;
   const failing = live.filter(({ problem }) => problem !== undefined);
   const keeper = all.find(({ id }) => live.some(({ keptBy }) => keptBy === id));
@@ -144,7 +144,7 @@ function domainFindings(
 ): Finding[] {
   const runner = holderAmong(candidatesFor(COMMAND, entries));
   const floating = subjectsOf(entries);
-  const line = { topic: "domain", subject: domain, isForecast: true };
+  const line = { topic: "domain", subject: domain, isForecast: true } as const;
   for (const addresses of [ipv4, ipv6]) {
     const owners = addresses.map((address) =>
       members.filter(({ probe }) => probe?.addresses.includes(address))

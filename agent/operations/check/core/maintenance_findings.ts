@@ -42,7 +42,7 @@ export function renewalFindings(statuses: readonly DomainStatus[], nowMs: number
     const retry = used
       ? `run "${commandLine`hypercore certificates renew ${name}`}"`
       : "wait for the next attempt";
-    const about = { topic: "certificate", subject: name, remedy: `correct the cause, and ${retry}` };
+    const about = { topic: "certificate", subject: name, remedy: `correct the cause, and ${retry}` } as const;
     // Without a certificate authority, a domain has a problem but no next attempt. Plain HTTP is a valid choice.
     if (used && !notAfterMs && problem && nextAttemptMs) {
       return [{ ...about, status: "warning", ...explained("it has no certificate yet", problem) }];

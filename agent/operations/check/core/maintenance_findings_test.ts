@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { fake } from "../../../../tests/support/fake.ts";
 import type { ListedInstance } from "../../../cluster/core/reads.ts";
 import type { LastRun, Schedule } from "../../../scheduling/cron/schedule_records.ts";
@@ -44,7 +45,7 @@ Deno.test("a domain without a certificate is reported once its order has failed"
 });
 
 Deno.test("a schedule is reported from its second failure in a row until a run succeeds", () => {
-  const after = (statuses: string[], last: Partial<LastRun> = {}) => {
+  const after = (statuses: WorkloadState["status"][], last: Partial<LastRun> = {}) => {
     const runs = statuses.map((status, day) => {
       const sourceRequest = { name: `report-${day}`, job: { scheduleId: "s", dueMs: BigInt(day * DAY_MS) } };
       return fake<ListedInstance>({ isLive: true, workload: { status, exitCode: 3, sourceRequest } });

@@ -6,7 +6,7 @@ import { MAX_MOVE_REASONS, moveFindings } from "./move_findings.ts";
 
 function draining(slot: number, reason: string, { isBlocked = false, isLive = true } = {}): ListedInstance {
   const sourceRequest = { replica: { application: "shop", service: "web", slot } };
-  const workload = { sourceRequest, pendingMove: { cause: "drain", reason, isBlocked } };
+  const workload = { sourceRequest, pendingMove: { cause: "drain" as const, reason, isBlocked } };
   return fake<ListedInstance>({ nodeId: "id2", nodeName: "n2", isLive, workload });
 }
 

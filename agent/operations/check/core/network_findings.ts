@@ -82,7 +82,7 @@ export function networkFindings(snapshot: Snapshot): Finding[] {
 
 /** Returns a finding if a node that responds could not send some of its network probes. */
 function omissions({ name: subject, probe, packets }: NodeInfo): Finding[] {
-  const line = { topic: "network", subject };
+  const line = { topic: "network", subject } as const;
   if (probe !== undefined && packets?.failure !== undefined) {
     return [{
       ...line,
@@ -224,7 +224,7 @@ function symptomOf(group: readonly Failure[]): Pick<Finding, "topic" | "text" | 
   const [senders, receivers] = (["from", "to"] as const).map((end) =>
     someOf(group.map((each) => each[end].name))
   );
-  const inside = (text: string, remedy = OTHER_FILTERS) => ({ topic: "network", text, remedy });
+  const inside = (text: string, remedy = OTHER_FILTERS) => ({ topic: "network" as const, text, remedy });
   const ports = need === "mirrors"
     ? `TCP ports ${MIRROR_PORTS.first}-${MIRROR_PORTS.last}`
     : `${protocol.toUpperCase()} port ${port}`;
@@ -280,7 +280,7 @@ function betweenRemedy(group: readonly Failure[], ports: string): string {
  * result. Tunnels without any response are reported elsewhere.
  */
 function tunnelFindings(snapshot: Snapshot, { name, probe }: NodeInfo): Finding[] {
-  const line = { topic: "tunnel", subject: name };
+  const line = { topic: "tunnel", subject: name } as const;
   if (probe?.tunnelFailure) {
     const remedy = "correct the cause; the agent keeps trying";
     return [{ ...line, status: "critical", text: probe.tunnelFailure, remedy }];

@@ -120,7 +120,7 @@ function outageEffects(snapshot: Snapshot, down: readonly NodeInfo[]) {
   const workloads = snapshot.workloads.map((each) => {
     if (each.nodeId !== undefined || !stranded.has(each)) return each;
     const mirrored = each.volumes.length > 0 && each.volumes.every(({ register }) => isMirrored(register));
-    return { ...each, nodeId: homeOf(each), state: { ...each.state, mirrored, status: "running" } };
+    return { ...each, nodeId: homeOf(each), state: { ...each.state, mirrored, status: "running" as const } };
   });
   const used = new Set([
     ...stranded.values().map(homeOf),

@@ -30,7 +30,7 @@ const RISKS = {
  * affected workloads.
  */
 export function nodeFinding(name: string, predictions: readonly PredictedOutcome[]): Finding {
-  const line = { topic: "node", subject: name, isForecast: true };
+  const line = { topic: "node", subject: name, isForecast: true } as const;
   if (predictions.length === 0) {
     return {
       ...line,

@@ -1,3 +1,4 @@
+import { isOneOf } from "../../../../runtime/lib/one_of.ts";
 import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { AbortScope } from "../../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
@@ -149,7 +150,7 @@ export class FindingList implements AsyncDisposable {
  * report it. An update in progress, a more severe problem or an unreachable node can hide it.
  */
 function isHidden({ topic, subject }: Identity, { snapshot, applications, findings }: CheckResult): boolean {
-  if (!["application", "replicas", "rollout"].includes(topic)) return isAway(subject, snapshot);
+  if (!isOneOf(topic, ["application", "replicas", "rollout"])) return isAway(subject, snapshot);
   return applications.some((each) => each.name === subject && isUpdating(each)) ||
     topic === "replicas" && findings.some((each) => each.topic === "application" && each.subject === subject);
 }

@@ -1,3 +1,4 @@
+import { isOneOf } from "../../../../runtime/lib/one_of.ts";
 import { type Finding, type Identity, identityOf } from "../core/finding.ts";
 import type { Snapshot } from "../core/snapshot.ts";
 
@@ -111,5 +112,5 @@ export class ProbedFindings {
 }
 
 function needsTrial({ topic, aspect = "" }: Identity): boolean {
-  return ["runtime", "network", "firewall"].includes(topic) || /^(published|mirrors) /.test(aspect);
+  return isOneOf(topic, ["runtime", "network", "firewall"]) || /^(published|mirrors) /.test(aspect);
 }

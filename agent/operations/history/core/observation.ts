@@ -1,3 +1,4 @@
+import type { AppRollout } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { StoredIncident } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import type { FailoverBlocker } from "../../../spec/failover.ts";
@@ -85,7 +86,7 @@ export interface ObservedRollout {
    * version than `servingRevision`.
    */
   isPartlyKept?: boolean;
-  phase: string;
+  phase: AppRollout["phase"];
   problem: string;
   /**
    * Whether this rollout status is too old to open a new incident. True if it was recorded long before this

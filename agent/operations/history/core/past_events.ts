@@ -1,4 +1,6 @@
 import { create } from "@bufbuild/protobuf";
+import type { WorkloadEvent } from "../../../../proto/gen/hypercore/v1/workload_pb.ts";
+import type { ClusterEvent } from "../../../../proto/gen/hypercore/v1/cluster_event_pb.ts";
 import {
   type StoredEvent,
   StoredEventSchema,
@@ -45,10 +47,10 @@ export function storedEvent(
 }
 
 /** Returns the `absence` of an event. A note that 0.5.0 has stored has it only in its text. */
-function absenceOf({ kind, what, publicLength, absence }: StoredEvent): string {
+function absenceOf({ kind, what, publicLength, absence }: StoredEvent): ClusterEvent["absence"] {
   if (kind !== "note" || publicLength !== undefined) return absence;
   if (what.endsWith(" sends no heartbeats")) return "silent";
-  return /^Node "[^"]*" (failed|left)$/.exec(what)?.[1] ?? "";
+  return (["failed", "left"] as const).find((word) => new RegExp(`^Node "[^"]*" ${word}$`).test(what)) ?? "";
 }
 
 /** Returns an event as a token with a scope may see it. */
@@ -61,7 +63,8 @@ export function clusterEvent(stored: StoredEvent): ClusterEventInit {
   const { atMs, node, name, kind, what, id, detail } = stored;
   const head = { atMs: BigInt(Math.round(atMs)), node, name };
   if (kind === "workload") {
-    return { ...head, event: { case: kind, value: { atMs: head.atMs, id, type: what, detail } } };
+    const type = what as WorkloadEvent["type"];
+    return { ...head, event: { case: kind, value: { atMs: head.atMs, id, type, detail } } };
   }
   if (kind === "user") return { ...head, event: { case: kind, value: { name: what } } };
   if (kind === "member") return { ...head, event: { case: kind, value: what } };

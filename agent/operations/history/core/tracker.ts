@@ -224,7 +224,7 @@ function beginUpdate(
     subject,
     name,
     applicationId: applicationIds?.[0],
-    kind: "failed-update",
+    kind: "failed-update" as const,
     startedAtMs: Math.min(nowMs, ...stoppedServices.map(stoppedMs)),
     isNoticedLate: before === undefined && servingRevision > 0,
     count: 1,

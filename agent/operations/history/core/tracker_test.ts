@@ -165,13 +165,13 @@ Deno.test("the restart of an agent is an incident only for HTTP that no other re
 });
 
 Deno.test("an update is an incident only if it fails, with the outage since its start", () => {
-  const halted = { web: [{ id: "w1", isAvailable: false }] }, rolling = { revision: 2, phase: "rolling" };
+  const halted = { web: [{ id: "w1", isAvailable: false }] }, rolling = { revision: 2, phase: "rolling" as const };
   const begun = () => well().sees(10, { web: [replica()] }, rolling).sees(12, halted, rolling);
   assert.deepEqual(
     begun().sees(20, { web: [replica({ id: "w2" })] }, { revision: 2, servingRevision: 2 }).incidents,
     [],
   );
-  const failed = { revision: 2, phase: "failed", problem: "it stopped with exit code 3" },
+  const failed = { revision: 2, phase: "failed" as const, problem: "it stopped with exit code 3" },
     witness = begun().sees(20, halted, failed);
   assert.match(told(witness, 21)[0], /^10- .* is rolling back to revision 1/);
   witness.sees(25, { web: [replica()] }, failed).restarts().sees(30, { web: [replica()] }, failed);
@@ -195,8 +195,8 @@ Deno.test("a stop for the copies of an update is an outage, unlike a stop by an 
 });
 
 Deno.test("a failed update claims no outage only if none can have happened", () => {
-  const rolling = { revision: 2, phase: "rolling" };
-  const failed = { revision: 2, phase: "failed", problem: "it crashed" };
+  const rolling = { revision: 2, phase: "rolling" as const };
+  const failed = { revision: 2, phase: "failed" as const, problem: "it crashed" };
   const web = [replica()];
   const unobserved = well().sees(10, { web }, rolling).restarts().sees(50, { web }, rolling);
   assert.match(

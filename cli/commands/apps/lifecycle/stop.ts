@@ -1,3 +1,4 @@
+import { isOneOf } from "../../../../runtime/lib/one_of.ts";
 import { MAX_GRACE_MS } from "../../../../agent/spec/limits.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService, type AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -85,7 +86,7 @@ async function removePart(
   // others.
   const staying = revision === 0n ? [] : others;
   const services = staying.length === 0 ? [] : own.map(({ name }) => name);
-  if (services.length > 0 && ["running", "sleeping", "partly stopped"].includes(status)) {
+  if (services.length > 0 && isOneOf(status, ["running", "sleeping", "partly stopped"])) {
     // Stop the services first, because stopping follows the order of `depends_on`, and removing replicas does
     // not.
     const stops = api.client(AppService).stop({ application, services, graceMs: options.grace });

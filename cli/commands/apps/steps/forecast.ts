@@ -1,3 +1,4 @@
+import { isOneOf } from "../../../../runtime/lib/one_of.ts";
 import { LossService } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { type Api, apiError } from "../../../client/mod.ts";
 import type { Io } from "../../../io.ts";
@@ -19,7 +20,7 @@ export async function printForecast(
     // Skip the check results that would mislead right after a deployment. A floating IP address may not have
     // moved to the services' node yet, and the deployment itself already reports on its replicas and rollout.
     for (
-      const finding of findings.filter(({ topic }) => !["visitors", "replicas", "rollout"].includes(topic))
+      const finding of findings.filter(({ topic }) => !isOneOf(topic, ["visitors", "replicas", "rollout"]))
     ) {
       const text = adviceText(finding);
       if (finding.topic === "firewall") {

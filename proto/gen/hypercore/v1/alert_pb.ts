@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/alert.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Message } from "@bufbuild/protobuf";
@@ -19,12 +20,12 @@ export const file_hypercore_v1_alert: GenFile = /*@__PURE__*/
  */
 export type Trouble = Message<"hypercore.v1.Trouble"> & {
   /**
-   * The kind of problem. This field and the next five have the same meaning as in the message Finding, a
-   * result of `hypercore check`.
+   * The kind of problem. One of the values of `Finding.topic`. The next five fields also have the same
+   * meaning as in the message Finding, a result of `hypercore check`.
    *
    * @generated from field: string topic = 1;
    */
-  topic: string;
+  topic: "node" | "application" | "workload" | "majority" | "unreachable" | "condition" | "runtime" | "disk" | "inodes" | "clock" | "version" | "programs" | "access" | "port" | "addresses" | "tunnel" | "network" | "firewall" | "backup" | "offsite" | "replicas" | "rollout" | "restore" | "volume" | "copies" | "damage" | "deleted-files" | "data" | "folder" | "mount" | "home" | "move" | "file" | "entry" | "visitors" | "domain" | "certificate" | "schedule" | "closed" | "settings" | "suspended" | "limit" | "missing" | "url" | "revoked" | "policy" | NewerValue;
 
   /**
    * @generated from field: string subject = 2;
@@ -32,9 +33,11 @@ export type Trouble = Message<"hypercore.v1.Trouble"> & {
   subject: string;
 
   /**
+   * One of the values of `Finding.status`.
+   *
    * @generated from field: string status = 3;
    */
-  status: string;
+  status: "ok" | "warning" | "critical" | NewerValue;
 
   /**
    * @generated from field: string text = 4;

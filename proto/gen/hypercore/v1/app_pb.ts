@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/app.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { BackupPolicy, ContentFile, HttpRoute, Mount, VmSpawnRequest, VmSpawnResponseSchema, VolumeOutcome } from "../../cluster/services/api/cluster_pb.ts";
@@ -1084,11 +1085,11 @@ export type Dependency = Message<"hypercore.v1.Dependency"> & {
   service: string;
 
   /**
-   * The state that the dependency must reach: "started", "healthy" or "completed".
+   * The state that the dependency must reach. One of "started", "healthy" or "completed".
    *
    * @generated from field: string condition = 2;
    */
-  condition: string;
+  condition: "started" | "healthy" | "completed" | NewerValue;
 
   /**
    * Restarts or replaces this service's replicas whenever the dependency's replicas are restarted or replaced.
@@ -1897,12 +1898,12 @@ export const PullAppImageRequestSchema: GenMessage<PullAppImageRequest> = /*@__P
  */
 export type PulledImage = Message<"hypercore.v1.PulledImage"> & {
   /**
-   * "pulled", "current" (all replicas already run this version) or "skipped" (the image was built, loaded, or
-   * specified by digest).
+   * One of "pulled", "current" (all replicas already run this version) or "skipped" (the image was built,
+   * loaded, or specified by digest).
    *
    * @generated from field: string status = 1;
    */
-  status: string;
+  status: "pulled" | "current" | "skipped" | NewerValue;
 
   /**
    * @generated from field: string digest = 2;
@@ -2463,11 +2464,12 @@ export type ServiceChange = Message<"hypercore.v1.ServiceChange"> & {
   service: string;
 
   /**
-   * "create", "update", "scale", "configure" (only settings change that need no new replicas), "recreate", "remove" or "keep".
+   * One of "create", "update", "scale", "configure" (only settings change that need no new replicas),
+   * "recreate", "remove" or "keep".
    *
    * @generated from field: string action = 2;
    */
-  action: string;
+  action: "create" | "update" | "scale" | "configure" | "recreate" | "remove" | "keep" | NewerValue;
 
   /**
    * @generated from field: repeated hypercore.v1.FieldChange fields = 3;
@@ -2667,14 +2669,14 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
   revision: bigint;
 
   /**
-   * "running", "unhealthy" (a service gets requests although its health check fails), "degraded" (some
+   * One of "running", "unhealthy" (a service gets requests although its health check fails), "degraded" (some
    * replicas do not serve), "down" (no replica of some service serves), "failed" (no rollout has succeeded
    * yet), "stopped", "partly stopped", "sleeping" (all replicas that would run are asleep), "rolling out" or
    * "removing".
    *
    * @generated from field: string status = 3;
    */
-  status: string;
+  status: "running" | "unhealthy" | "degraded" | "down" | "failed" | "stopped" | "partly stopped" | "sleeping" | "rolling out" | "removing" | NewerValue;
 
   /**
    * Why the latest rollout failed. The previous revision may still be running fine.
@@ -2892,7 +2894,7 @@ export type ServiceCopy = Message<"hypercore.v1.ServiceCopy"> & {
    *
    * @generated from field: string state = 3;
    */
-  state: string;
+  state: "in sync" | "catching up" | "too slow" | "failed" | "missing" | "unconfirmed" | NewerValue;
 };
 
 /**
@@ -2929,12 +2931,12 @@ export type RevisionState = Message<"hypercore.v1.RevisionState"> & {
   cause: string;
 
   /**
-   * "serving", "partly serving" (the rollout failed, but services with data stay on this revision),
+   * One of "serving", "rolling out", "partly serving" (the rollout failed, but services with data stay on this revision),
    * "replaced", "failed" or "lost" (another revision was deployed at the same time during a partition).
    *
    * @generated from field: string status = 5;
    */
-  status: string;
+  status: "serving" | "rolling out" | "partly serving" | "replaced" | "failed" | "lost" | NewerValue;
 
   /**
    * @generated from field: string problem = 6;
@@ -3310,11 +3312,11 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
   revision: string;
 
   /**
-   * "rolling", "done" or "failed".
+   * One of "rolling", "done" or "failed".
    *
    * @generated from field: string phase = 2;
    */
-  phase: string;
+  phase: "rolling" | "done" | "failed" | NewerValue;
 
   /**
    * @generated from field: string problem = 3;

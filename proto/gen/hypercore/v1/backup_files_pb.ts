@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/backup_files.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Message } from "@bufbuild/protobuf";
@@ -102,11 +103,11 @@ export type BackupFile = Message<"hypercore.v1.BackupFile"> & {
   name: string;
 
   /**
-   * "file", "dir", "symlink", "fifo", "dev" or "chardev".
+   * One of "file", "dir", "symlink", "fifo", "dev" or "chardev".
    *
    * @generated from field: string type = 2;
    */
-  type: string;
+  type: "file" | "dir" | "symlink" | "fifo" | "dev" | "chardev" | NewerValue;
 
   /**
    * @generated from field: uint64 size_bytes = 3;

@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/cluster_event.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc } from "@bufbuild/protobuf/codegenv2";
 import type { WorkloadEvent } from "./workload_pb.ts";
@@ -33,8 +34,8 @@ export type ClusterEvent = Message<"hypercore.v1.ClusterEvent"> & {
    */
   event: {
     /**
-     * A change in the node's cluster membership: "joined", "left", "failed", "reaped", "updated" or "shutting
-     * down".
+     * A change in the node's cluster membership. One of "joined", "left", "failed", "reaped", "updated" or
+     * "shutting down".
      *
      * @generated from field: string member = 3;
      */
@@ -87,11 +88,12 @@ export type ClusterEvent = Message<"hypercore.v1.ClusterEvent"> & {
   subject: string;
 
   /**
-   * "failed", "left" or "silent" (it sends no heartbeats), if `note` reports that about `node`.
+   * What `note` reports about `node`. One of "failed", "left" or "silent" (it sends no heartbeats), or empty
+   * for other notes.
    *
    * @generated from field: string absence = 10;
    */
-  absence: string;
+  absence: "failed" | "left" | "silent" | "" | NewerValue;
 };
 
 /**

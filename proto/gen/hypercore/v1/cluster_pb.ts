@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/cluster.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import { file_cluster_services_api_cluster } from "../../cluster/services/api/cluster_pb.ts";
@@ -52,11 +53,11 @@ export type Member = Message<"hypercore.v1.Member"> & {
   address: string;
 
   /**
-   * The member's gossip status: "alive", "leaving", "left" or "failed".
+   * The member's gossip status. One of "alive", "leaving", "left" or "failed".
    *
    * @generated from field: string status = 4;
    */
-  status: string;
+  status: "alive" | "leaving" | "left" | "failed" | NewerValue;
 
   /**
    * @generated from field: map<string, string> tags = 5;
@@ -64,11 +65,11 @@ export type Member = Message<"hypercore.v1.Member"> & {
   tags: { [key: string]: string };
 
   /**
-   * "hypercore", "hypercore-go" or "serf".
+   * One of "hypercore", "hypercore-go" or "serf".
    *
    * @generated from field: string kind = 6;
    */
-  kind: string;
+  kind: "hypercore" | "hypercore-go" | "serf" | NewerValue;
 
   /**
    * @generated from field: string agent_version = 7;
@@ -1113,12 +1114,12 @@ export type MoveEvent = Message<"hypercore.v1.MoveEvent"> & {
   id: string;
 
   /**
-   * The step that the workload's move has reached: "waiting", "placing", "started", "stopping", "moved" or
-   * "failed". It is "stopped" for the replica of a global service.
+   * The step that the workload's move has reached. One of "waiting", "placing", "started", "stopping",
+   * "moved", "failed" or "stopped" (for the replica of a global service).
    *
    * @generated from field: string step = 2;
    */
-  step: string;
+  step: "waiting" | "placing" | "started" | "stopping" | "moved" | "failed" | "stopped" | NewerValue;
 
   /**
    * @generated from field: string node = 3;

@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/cover.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Message } from "@bufbuild/protobuf";
@@ -159,13 +160,13 @@ export type CoverStatus = Message<"hypercore.v1.CoverStatus"> & {
   volume: string;
 
   /**
-   * State of the managed directory's path: "pending" (the path still has the directory from before the
+   * State of the managed directory's path. One of "pending" (the path still has the directory from before the
    * conversion), "live" (the volume is mounted there), or "away" (the volume is unavailable, and every access
    * fails).
    *
    * @generated from field: string state = 4;
    */
-  state: string;
+  state: "pending" | "live" | "away" | NewerValue;
 
   /**
    * Why the volume is not mounted at the managed directory's path. Empty if the mount only waits for a

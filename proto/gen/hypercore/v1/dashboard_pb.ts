@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/dashboard.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { ClusterEvent } from "./cluster_event_pb.ts";
@@ -383,11 +384,11 @@ export type NodeView = Message<"hypercore.v1.NodeView"> & {
   address: string;
 
   /**
-   * The node's status: "live", "stale" (its heartbeats are missing), "failed" or "left".
+   * The node's status. One of "live", "stale" (its heartbeats are missing), "failed" or "left".
    *
    * @generated from field: string status = 4;
    */
-  status: string;
+  status: "live" | "stale" | "failed" | "left" | NewerValue;
 
   /**
    * @generated from field: bool is_self = 5;
@@ -468,16 +469,18 @@ export type WorkloadView = Message<"hypercore.v1.WorkloadView"> & {
   nodeId: string;
 
   /**
-   * Status of the workload as in WorkloadState.status, or "unreachable".
+   * One of the values of `WorkloadState.status`.
    *
    * @generated from field: string status = 5;
    */
-  status: string;
+  status: "starting" | "running" | "sleeping" | "backing-off" | "stopped" | "stopping" | "completed" | "failed" | "unreachable" | "stalled" | "scheduled" | "" | NewerValue;
 
   /**
+   * One of the values of `WorkloadState.health`.
+   *
    * @generated from field: string health = 6;
    */
-  health: string;
+  health: "starting" | "healthy" | "unhealthy" | "" | NewerValue;
 
   /**
    * Why the workload is not running or is unhealthy; otherwise a warning for the operator, if there is one.

@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/files.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Message } from "@bufbuild/protobuf";
@@ -39,12 +40,12 @@ export const StatFileRequestSchema: GenMessage<StatFileRequest> = /*@__PURE__*/
  */
 export type StatFileResponse = Message<"hypercore.v1.StatFileResponse"> & {
   /**
-   * "directory", "file" for every other type, or empty if the path does not exist. Symbolic links are
+   * One of "directory", "file" for every other type, or empty if the path does not exist. Symbolic links are
    * followed.
    *
    * @generated from field: string type = 1;
    */
-  type: string;
+  type: "directory" | "file" | "" | NewerValue;
 };
 
 /**

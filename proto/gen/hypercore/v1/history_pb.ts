@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/history.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenEnum, GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { enumDesc, fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { ClusterEvent } from "./cluster_event_pb.ts";
@@ -97,11 +98,12 @@ export type Incident = Message<"hypercore.v1.Incident"> & {
   services: string[];
 
   /**
-   * "out-of-memory", "crash", "unhealthy", "stalled", "failed-update", "node-down", "node-shutdown" or "agent-stopped".
+   * One of "out-of-memory", "crash", "unhealthy", "stalled", "failed-update", "node-down", "node-shutdown" or
+   * "agent-stopped".
    *
    * @generated from field: string kind = 3;
    */
-  kind: string;
+  kind: "out-of-memory" | "crash" | "unhealthy" | "stalled" | "failed-update" | "node-down" | "node-shutdown" | "agent-stopped" | NewerValue;
 
   /**
    * Name of the node that failed, or on which the container last failed; empty for a failed update.
@@ -405,11 +407,11 @@ export type StoredEvent = Message<"hypercore.v1.StoredEvent"> & {
   publicLength?: number | undefined;
 
   /**
-   * For a note, `ClusterEvent.absence`.
+   * One of the values of `ClusterEvent.absence`.
    *
    * @generated from field: string absence = 9;
    */
-  absence: string;
+  absence: "failed" | "left" | "silent" | "" | NewerValue;
 };
 
 /**
@@ -449,11 +451,11 @@ export type StoredIncident = Message<"hypercore.v1.StoredIncident"> & {
   service: string;
 
   /**
-   * Kind of the incident, as in the message Incident, except that "out-of-memory" is stored as "crash".
+   * One of the values of `Incident.kind`. The kind "out-of-memory" is stored as "crash".
    *
    * @generated from field: string kind = 4;
    */
-  kind: string;
+  kind: "out-of-memory" | "crash" | "unhealthy" | "stalled" | "failed-update" | "node-down" | "node-shutdown" | "agent-stopped" | NewerValue;
 
   /**
    * @generated from field: string node = 5;

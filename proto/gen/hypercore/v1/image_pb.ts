@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/image.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Message } from "@bufbuild/protobuf";
@@ -78,11 +79,12 @@ export type PullProgress = Message<"hypercore.v1.PullProgress"> & {
   digest: string;
 
   /**
-   * State of the blob's download: "waiting", "downloading", "downloaded", "unpacking", "done" or "exists".
+   * State of the blob's download. One of "waiting", "downloading", "downloaded", "unpacking", "done" or
+   * "exists".
    *
    * @generated from field: string status = 2;
    */
-  status: string;
+  status: "waiting" | "downloading" | "downloaded" | "unpacking" | "done" | "exists" | NewerValue;
 
   /**
    * @generated from field: uint64 bytes = 3;

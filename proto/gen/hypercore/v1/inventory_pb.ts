@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/inventory.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { ExternalShare } from "../../cluster/services/api/cluster_pb.ts";
@@ -290,13 +291,13 @@ export type InventoryVolume = Message<"hypercore.v1.InventoryVolume"> & {
   name: string;
 
   /**
-   * "used": a deployed service mounts the volume. "unused": no service does, for example after `down`.
-   * "set-aside": the volume has data that a restore, a failover or a renewal has replaced. "deleted": only
-   * backups exist.
+   * One of "used" (a deployed service mounts the volume), "unused" (no service does, for example after
+   * `down`), "set-aside" (the volume has data that a restore, a failover or a renewal has replaced) or
+   * "deleted" (only backups exist).
    *
    * @generated from field: string state = 3;
    */
-  state: string;
+  state: "used" | "unused" | "set-aside" | "deleted" | NewerValue;
 
   /**
    * When the volume was created, in milliseconds since the epoch.

@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/loss.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { TunnelPath } from "./tunnel_pb.ts";
@@ -186,22 +187,23 @@ export const AnswerSchema: GenMessage<Answer> = /*@__PURE__*/
  */
 export type Finding = Message<"hypercore.v1.Finding"> & {
   /**
-   * Severity of this result of `hypercore check`: "ok", "warning" or "critical".
+   * Severity of this result of `hypercore check`. One of "ok", "warning" or "critical".
    *
    * @generated from field: string status = 1;
    */
-  status: string;
+  status: "ok" | "warning" | "critical" | NewerValue;
 
   /**
-   * "node", "application" or "workload" for what happens if a node dies. Otherwise the subject of
-   * the problem, for example "majority", "unreachable", "runtime", "disk",
-   * "clock", "version", "port", "addresses", "tunnel", "network", "firewall", "backup", "offsite", "replicas", "rollout",
-   * "restore", "volume", "data", "folder", "mount", "home", "move", "file", "entry", "visitors", "domain", "certificate", "schedule",
-   * "closed", "settings", "suspended", "limit", "missing", "url", "revoked" or "policy".
+   * The subject of the finding. One of "node", "application" or "workload" (these three say what happens if a
+   * node dies), "majority", "unreachable", "condition", "runtime", "disk", "inodes", "clock", "version",
+   * "programs", "access", "port", "addresses", "tunnel", "network", "firewall", "backup", "offsite",
+   * "replicas", "rollout", "restore", "volume", "copies", "damage", "deleted-files", "data", "folder",
+   * "mount", "home", "move", "file", "entry", "visitors", "domain", "certificate", "schedule", "closed",
+   * "settings", "suspended", "limit", "missing", "url", "revoked" or "policy".
    *
    * @generated from field: string topic = 2;
    */
-  topic: string;
+  topic: "node" | "application" | "workload" | "majority" | "unreachable" | "condition" | "runtime" | "disk" | "inodes" | "clock" | "version" | "programs" | "access" | "port" | "addresses" | "tunnel" | "network" | "firewall" | "backup" | "offsite" | "replicas" | "rollout" | "restore" | "volume" | "copies" | "damage" | "deleted-files" | "data" | "folder" | "mount" | "home" | "move" | "file" | "entry" | "visitors" | "domain" | "certificate" | "schedule" | "closed" | "settings" | "suspended" | "limit" | "missing" | "url" | "revoked" | "policy" | NewerValue;
 
   /**
    * Name of the node, application, workload, volume or domain. For ingress, a floating address or "command".
@@ -226,13 +228,13 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
   remedy: string;
 
   /**
-   * The worst outcome for the subject if any one node dies: "serves", "returns" (recovers automatically),
-   * "waits" (for the node or an operator) or "lost" (data is lost). "down" if the subject is not running now,
-   * "unhealthy" if it runs without a healthy replica. Empty for other topics.
+   * The worst outcome for the subject if any one node dies. One of "serves", "returns" (recovers
+   * automatically), "waits" (for the node or an operator), "lost" (data is lost), "down" (the subject is not
+   * running now) or "unhealthy" (it runs without a healthy replica), or empty for other topics.
    *
    * @generated from field: string outcome = 6;
    */
-  outcome: string;
+  outcome: "serves" | "returns" | "waits" | "lost" | "down" | "unhealthy" | "" | NewerValue;
 
   /**
    * If `outcome` is "returns" or "waits": how many milliseconds of recent changes could be lost at most if

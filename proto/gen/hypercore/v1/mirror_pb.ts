@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/mirror.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Mount } from "../../cluster/services/api/cluster_pb.ts";
@@ -227,12 +228,12 @@ export const JudgeRequestSchema: GenMessage<JudgeRequest> = /*@__PURE__*/
  */
 export type JudgeResponse = Message<"hypercore.v1.JudgeResponse"> & {
   /**
-   * Who is at fault for the stalled writes: "mirror", "neither", "holder" (the primary) or "unsure"; see
-   * agent/storage/mirrors/core/verdict.ts.
+   * Who is at fault for the stalled writes; see agent/storage/mirrors/core/verdict.ts. One of "mirror",
+   * "neither", "holder" (the primary) or "unsure".
    *
    * @generated from field: string verdict = 1;
    */
-  verdict: string;
+  verdict: "mirror" | "neither" | "holder" | "unsure" | NewerValue;
 };
 
 /**

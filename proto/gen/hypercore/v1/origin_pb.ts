@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/origin.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Mount } from "../../cluster/services/api/cluster_pb.ts";
@@ -76,12 +77,12 @@ export type VolumeOrigin = Message<"hypercore.v1.VolumeOrigin"> & {
   volume: string;
 
   /**
-   * Where the volume's data came from: "project" (copied from the project directory), "node" (a host
+   * Where the volume's data came from. One of "project" (copied from the project directory), "node" (a host
    * directory that became a managed directory) or "docker" (a migrated Docker volume).
    *
    * @generated from field: string kind = 2;
    */
-  kind: string;
+  kind: "project" | "node" | "docker" | NewerValue;
 
   /**
    * The path that was copied. Absolute, except for the kind "project", where it is relative to the project's

@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/peer.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { NodeStateResponse, Tombstone, VmSpawnRequest, VmSpawnRequestSchema, VmSpawnResponseSchema } from "../../cluster/services/api/cluster_pb.ts";
@@ -902,12 +903,12 @@ export const CheckInstanceRequestSchema: GenMessage<CheckInstanceRequest> = /*@_
  */
 export type CheckInstanceResponse = Message<"hypercore.v1.CheckInstanceResponse"> & {
   /**
-   * State of the workload's instance on the called node: "serving", "idle" (it receives no requests),
+   * State of the workload's instance on the called node. One of "serving", "idle" (it receives no requests),
    * "leaving" (it may be about to stop in favor of another instance) or "absent".
    *
    * @generated from field: string presence = 1;
    */
-  presence: string;
+  presence: "serving" | "idle" | "leaving" | "absent" | NewerValue;
 };
 
 /**

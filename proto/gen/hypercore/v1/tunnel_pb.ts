@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/tunnel.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Message } from "@bufbuild/protobuf";
@@ -77,11 +78,12 @@ export type TunnelPath = Message<"hypercore.v1.TunnelPath"> & {
   port: number;
 
   /**
-   * "up"; "silent" if probes get no answer; "unknown" before the first probe; "unusable" if the two ends are incompatible.
+   * One of "up", "silent" (probes get no answer), "unknown" (before the first probe) or "unusable" (the two
+   * ends are incompatible).
    *
    * @generated from field: string status = 4;
    */
-  status: string;
+  status: "up" | "silent" | "unknown" | "unusable" | NewerValue;
 
   /**
    * If the status is "up": size of the largest packet that passes through the tunnel, in bytes.

@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/volume.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Message } from "@bufbuild/protobuf";
@@ -221,13 +222,13 @@ export type VolumeCopy = Message<"hypercore.v1.VolumeCopy"> & {
   node: string;
 
   /**
-   * State of this copy of the volume: "in sync", "catching up" (being resynced), "too slow" (dropped,
+   * State of this copy of the volume. One of "in sync", "catching up" (being resynced), "too slow" (dropped,
    * and waiting for its next resync), "failed" (the volume lacks copies, and cannot use this one), "missing" or
    * "unconfirmed".
    *
    * @generated from field: string state = 2;
    */
-  state: string;
+  state: "in sync" | "catching up" | "too slow" | "failed" | "missing" | "unconfirmed" | NewerValue;
 
   /**
    * Progress of a resync, from 0 to 1.
@@ -360,12 +361,12 @@ export type VolumeOperation = Message<"hypercore.v1.VolumeOperation"> & {
   workload: string;
 
   /**
-   * "backup", "backup-copy", "backup-read", "upload", "restore", "conversion", "catch-up" (a resync),
+   * One of "backup", "backup-copy", "backup-read", "upload", "restore", "conversion", "catch-up" (a resync),
    * "comparison", "move", "export" or "import".
    *
    * @generated from field: string kind = 3;
    */
-  kind: string;
+  kind: "backup" | "backup-copy" | "backup-read" | "upload" | "restore" | "conversion" | "catch-up" | "comparison" | "move" | "export" | "import" | NewerValue;
 
   /**
    * Name of the node that does the work; for a resync or comparison, the name of the copy's node.

@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/workload.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Node, VmSpawnRequestSchema, VmSpawnResponse, WorkloadState } from "../../cluster/services/api/cluster_pb.ts";
@@ -31,7 +32,7 @@ export type SpawnEvent = Message<"hypercore.v1.SpawnEvent"> & {
     case: "pull";
   } | {
     /**
-     * The current step of the workload's start: "unpacking", "network" or "starting".
+     * The current step of the workload's start. One of "unpacking", "network" or "starting".
      *
      * @generated from field: string step = 2;
      */
@@ -166,12 +167,12 @@ export type ReplacedMount = Message<"hypercore.v1.ReplacedMount"> & {
   isReadOnly: boolean;
 
   /**
-   * What has happened on the node to the directory or file that the container still has mounted: "deleted",
-   * "renamed", "hidden" (by a later mount) or "unmounted" (its file system).
+   * What has happened on the node to the directory or file that the container still has mounted. One of
+   * "deleted", "renamed", "hidden" (by a later mount) or "unmounted" (its file system).
    *
    * @generated from field: string cause = 4;
    */
-  cause: string;
+  cause: "deleted" | "renamed" | "hidden" | "unmounted" | NewerValue;
 
   /**
    * More detail on what happened to the mount's old source, depending on `cause`. For "renamed", its new
@@ -793,12 +794,12 @@ export const ExecSyncRequestSchema: GenMessage<ExecSyncRequest> = /*@__PURE__*/
  */
 export type ExecSyncResponse = Message<"hypercore.v1.ExecSyncResponse"> & {
   /**
-   * How the command ended. "exited" if it exited by itself. Otherwise its process group was killed, because
-   * of a "timeout", or an "output-limit" if standard output and standard error together exceeded 1 MiB.
+   * How the command ended. One of "exited" (by itself), "timeout" or "output-limit" (standard output and
+   * standard error together exceeded 1 MiB). In the last two cases its process group was killed.
    *
    * @generated from field: string status = 1;
    */
-  status: string;
+  status: "exited" | "timeout" | "output-limit" | NewerValue;
 
   /**
    * The command's exit code if the status is "exited"; otherwise 137.
@@ -1021,13 +1022,13 @@ export type WorkloadEvent = Message<"hypercore.v1.WorkloadEvent"> & {
   id: string;
 
   /**
-   * "spawned", "started", "exited", "oom-killed", "restart-scheduled", "disk-nearly-full", "connections-dropped",
-   * "completed", "failed", "stopped",
-   * "healthy", "unhealthy", "backup-failed", "backed-up" (after a failure), "sleeping", "woken", "wake-failed".
+   * One of "spawned", "started", "exited", "oom-killed", "restart-scheduled", "disk-nearly-full",
+   * "connections-dropped", "completed", "failed", "stopped", "healthy", "unhealthy", "backup-failed",
+   * "backed-up" (after a failure), "sleeping", "woken", "wake-failed".
    *
    * @generated from field: string type = 3;
    */
-  type: string;
+  type: "spawned" | "started" | "exited" | "oom-killed" | "restart-scheduled" | "disk-nearly-full" | "connections-dropped" | "completed" | "failed" | "stopped" | "healthy" | "unhealthy" | "backup-failed" | "backed-up" | "sleeping" | "woken" | "wake-failed" | NewerValue;
 
   /**
    * Human-readable description of the event.

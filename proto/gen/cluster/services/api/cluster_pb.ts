@@ -6,6 +6,7 @@
 // added have numbers from 100, so that nodes that run the Go implementation ignore them. All other messages
 // are in hypercore.v1.
 
+import type { NewerValue } from "../../../../newer_value.ts";
 import type { GenEnum, GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { enumDesc, fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Any } from "@bufbuild/protobuf/wkt";
@@ -1483,7 +1484,8 @@ export const UlimitSchema: GenMessage<Ulimit> = /*@__PURE__*/
  */
 export type Mount = Message<"cluster.services.api.Mount"> & {
   /**
-   * "volume", "bind", "tmpfs", or "image" for a large read-only path that a deployment has sent.
+   * "volume", "bind", "tmpfs", "share" (a network share), "docker-socket", or "image" for a large read-only
+   * path that a deployment has sent.
    *
    * @generated from field: string type = 1;
    */
@@ -1997,13 +1999,14 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   proof?: WorkloadProof | undefined;
 
   /**
-   * "starting", "running", "sleeping" (until the next request), "backing-off", "stopped" (until it is started),
-   * "stopping" (it is being removed), "completed" (exit code 0) or "failed" (no
-   * further restarts).
+   * One of "starting", "running", "sleeping" (until the next request), "backing-off", "stopped" (until it is
+   * started), "stopping" (it is being removed), "completed" (exit code 0), "failed" (no further restarts),
+   * "unreachable" (its node does not respond), "stalled" (its volume does not answer writes) or "scheduled" (it is a
+   * schedule), or empty on a node of the upstream program.
    *
    * @generated from field: string status = 100;
    */
-  status: string;
+  status: "starting" | "running" | "sleeping" | "backing-off" | "stopped" | "stopping" | "completed" | "failed" | "unreachable" | "stalled" | "scheduled" | "" | NewerValue;
 
   /**
    * Counts the starts of this workload across the cluster, from 1.
@@ -2073,12 +2076,12 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   exitReason: string;
 
   /**
-   * Machine-readable form of `reason`: "exited", "stopped-on-request", "node-shutting-down", "cannot-wake",
-   * "cannot-start", "awaits-copies" or "removing-container". Empty for other reasons.
+   * Machine-readable form of `reason`. One of "exited", "stopped-on-request", "node-shutting-down",
+   * "cannot-wake", "cannot-start", "awaits-copies" or "removing-container", or empty for other reasons.
    *
    * @generated from field: string reason_code = 440;
    */
-  reasonCode: string;
+  reasonCode: "exited" | "stopped-on-request" | "node-shutting-down" | "cannot-wake" | "cannot-start" | "awaits-copies" | "removing-container" | "" | NewerValue;
 
   /**
    * Warning for the operator about a running workload, such as the loss of its disk.
@@ -2095,12 +2098,12 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   restartAtMs: bigint;
 
   /**
-   * Health of a running workload: "starting", "healthy" or "unhealthy"; empty without a health check. An
-   * unhealthy workload receives requests only if no replica of the service is healthy.
+   * Health of a running workload. One of "starting", "healthy" or "unhealthy", or empty without a health
+   * check. An unhealthy workload receives requests only if no replica of the service is healthy.
    *
    * @generated from field: string health = 140;
    */
-  health: string;
+  health: "starting" | "healthy" | "unhealthy" | "" | NewerValue;
 
   /**
    * Why the workload became unhealthy.
@@ -2284,11 +2287,11 @@ export const WorkloadStateSchema: GenMessage<WorkloadState> = /*@__PURE__*/
  */
 export type PendingMove = Message<"cluster.services.api.PendingMove"> & {
   /**
-   * Why the workload is to leave its node: "drain", "failed-starts" or "failing-volume".
+   * Why the workload is to leave its node. One of "drain", "failed-starts" or "failing-volume".
    *
    * @generated from field: string cause = 1;
    */
-  cause: string;
+  cause: "drain" | "failed-starts" | "failing-volume" | NewerValue;
 
   /**
    * What the move is waiting for, or why the latest attempt has failed.
@@ -2367,12 +2370,12 @@ export type ScheduleState = Message<"cluster.services.api.ScheduleState"> & {
   lastRunMs: bigint;
 
   /**
-   * Status of the last run's workload: "missed" if the run was not started, and empty if the workload was
-   * removed.
+   * Status of the last run's workload. One of the values of `WorkloadState.status`, "missed" if the run was
+   * not started, or empty if the workload was removed.
    *
    * @generated from field: string last_status = 5;
    */
-  lastStatus: string;
+  lastStatus: "starting" | "running" | "sleeping" | "backing-off" | "stopped" | "stopping" | "completed" | "failed" | "unreachable" | "stalled" | "scheduled" | "" | "missed" | NewerValue;
 
   /**
    * Why the schedule's last run was not started.
