@@ -3,4 +3,3 @@
  * form, so a misspelled comparison does not compile, and a `switch` is exhaustive only with a default branch.
  */
 export type NewerValue = `newer:${string}`;
-

@@ -2,9 +2,10 @@ import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { setImmediate } from "node:timers/promises";
 import { create, fromJson, type JsonValue } from "@bufbuild/protobuf";
-import { type AppRollout,
+import {
   ApplicationSchema,
   AppRevisionSchema,
+  type AppRollout,
   AppRolloutSchema,
   FailedRevisionSchema,
   type Service,
@@ -486,7 +487,13 @@ Deno.test("a completed job is ready after the removal of its container", async (
   const value = create(AppRevisionSchema, { number: 1n, services: [{ service, replicaIds: ["a"] }] });
   await store.revisions.add("shop", { key: "1-a", value }, []);
   await store.putRecord("shop", { revision: "1-a" } as never, BY_CLUSTER);
-  const done = { revision: "1-a", serving: "1-a", phase: "done" as const, servingIds: ["a"], completedIds: ["a"] };
+  const done = {
+    revision: "1-a",
+    serving: "1-a",
+    phase: "done" as const,
+    servingIds: ["a"],
+    completedIds: ["a"],
+  };
   await store.putRollout("shop", create(AppRolloutSchema, done), undefined);
   const parts = {
     store,

@@ -1,7 +1,12 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { type Random, seededRandom } from "../../gossip/mod.ts";
-import { type WorkloadState, PublishedPortSchema, Rank, ReplicaSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  PublishedPortSchema,
+  Rank,
+  ReplicaSchema,
+  type WorkloadState,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ClusterRoutes } from "../cluster/routes/cluster_routes.ts";
 import { InstanceIndex } from "../cluster/core/instances.ts";
 import { RoutePlan } from "../cluster/core/routing/route_plan.ts";
@@ -109,7 +114,10 @@ function change({ known, plan }: Pipeline, random: Random): readonly string[] {
         create(ReplicaSchema, { application, service: pick(["web", "api"]), slot: 1 }),
       ]),
     });
-    const state = { status: pick(["running", "running", "starting"] as const), createdAtMs: BigInt(random.int(3)) };
+    const state = {
+      status: pick(["running", "running", "starting"] as const),
+      createdAtMs: BigInt(random.int(3)),
+    };
     known.instances.set(id, nodeId, workload(id, { ...state, sourceRequest, address: "10.48.0.2" }));
   };
   const rules = [{ ...openRule(pick(["", ...DOMAINS])), path: pick(["/", "/api"]) }];

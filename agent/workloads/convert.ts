@@ -11,7 +11,9 @@ import type { Workload } from "./workload.ts";
 export function workloadState(workload: Workload, url: string, restoreNotice = ""): WorkloadState {
   const { id, record, givenUp } = workload;
   const hasEndedUnseen = workload.phase === "running" && givenUp?.hasEnded;
-  const { phase, reason } = hasEndedUnseen ? { phase: "backing-off" as const, reason: givenUp.reason } : workload;
+  const { phase, reason } = hasEndedUnseen
+    ? { phase: "backing-off" as const, reason: givenUp.reason }
+    : workload;
   // A reason with a code stays, because other nodes act on it.
   const isAboutToStart = (phase === "starting" || phase === "backing-off") &&
     workload.reasonCode === undefined;

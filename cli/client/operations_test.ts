@@ -11,10 +11,12 @@ const LINE = "shop_pg: syncing the mirror on n2, 100.0 MiB of 400.0 MiB, 10.0 Mi
 function scene() {
   const amounts = { doneBytes: 100 << 20, totalBytes: 400 << 20, bytesPerSecond: 10 << 20 };
   const own = { volume: "shop_pg", workload: "", kind: "catch-up" as const, node: "n2", ...amounts };
-  const operations = [own, { ...own, volume: "blog_pg" }, { ...own, workload: "blog/db.1" }, {
-    ...own,
-    kind: "export" as const,
-  }];
+  const operations = [
+    own,
+    { ...own, volume: "blog_pg" },
+    { ...own, workload: "blog/db.1" },
+    { ...own, kind: "export" as const },
+  ];
   const clients = fakeClients(
     VolumeService,
     () => ({ listOperations: () => Promise.resolve({ operations }) }),

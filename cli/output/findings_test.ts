@@ -18,7 +18,12 @@ const away = (subject: string) => ({
   text: "it is unreachable",
   remedy: `run "node lost ${subject}"`,
 });
-const short = (subject: string, cause = "") => ({ topic: "copies" as const, subject, text: "it has 1 copy", cause });
+const short = (subject: string, cause = "") => ({
+  topic: "copies" as const,
+  subject,
+  text: "it has 1 copy",
+  cause,
+});
 
 Deno.test("a cause has the worst status of its effects, and hides no other cause", () => {
   const findings = [...Array.from("abcd", (name) => short(name, "unreachable n1")), short("e"), away("n1")];
@@ -48,8 +53,18 @@ Deno.test("many dead nodes are one line, and an effect without its cause stands 
 });
 
 Deno.test("the first line does not give a warning the status of a forecast", () => {
-  const warning = { status: "warning" as const, topic: "application" as const, subject: "plain", text: "it runs a toy image" };
-  const forecast = { topic: "application" as const, subject: "shop", text: "it would lose data", isForecast: true };
+  const warning = {
+    status: "warning" as const,
+    topic: "application" as const,
+    subject: "plain",
+    text: "it runs a toy image",
+  };
+  const forecast = {
+    topic: "application" as const,
+    subject: "shop",
+    text: "it would lose data",
+    isForecast: true,
+  };
   assert.deepEqual(linesOf([warning, forecast]), [
     "CRITICAL: The cluster is not prepared for the loss of a node. Warning: Application plain runs a toy image.",
     "Warning: Application plain runs a toy image.",

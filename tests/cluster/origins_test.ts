@@ -55,7 +55,10 @@ Deno.test("the agent guards filled volumes, and nothing is merged", async ({ ste
     headers = { authorization: `Bearer ${TOKEN}` },
     apps = clientOf(node, AppService);
   /** Acts as a client that has copied the first of these volumes, until `die` is called. */
-  const beginCopy = async (application: string, { kind, volumes }: { kind: VolumeOrigin["kind"]; volumes: string[] }) => {
+  const beginCopy = async (
+    application: string,
+    { kind, volumes }: { kind: VolumeOrigin["kind"]; volumes: string[] },
+  ) => {
     const life = new AbortController();
     const copies = volumes.map((volume) => ({
       volume,

@@ -201,9 +201,10 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     try {
       await Promise.race([starting.promise, rollout]);
       const headers = { authorization: `Bearer ${operator.token}` };
-      const rollback = clientOf(node, AppService).rollback({ application: "race", revision: 1n }, {
-        headers,
-      });
+      const rollback = clientOf(node, AppService).rollback(
+        { application: "race", revision: 1n },
+        { headers },
+      );
       await assert.rejects(rollback[Symbol.asyncIterator]().next(), /web:\/marker mounts more/);
     } finally {
       node.engine.onStep = undefined;
@@ -234,11 +235,14 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
   await step("no token begins a copy for an application with a home, or cancels root's", async () => {
     const apps = clientOf(node, AppService);
     const life = new AbortController();
-    const begin = (application: string, { token, ...copy }: { token: string; kind: "node" | "docker"; volume: string }) =>
-      apps.beginCopy({ application, sources: { copies: [copy] } }, {
-        headers: { authorization: `Bearer ${token}` },
-        signal: life.signal,
-      })[Symbol.asyncIterator]();
+    const begin = (
+      application: string,
+      { token, ...copy }: { token: string; kind: "node" | "docker"; volume: string },
+    ) =>
+      apps.beginCopy(
+        { application, sources: { copies: [copy] } },
+        { headers: { authorization: `Bearer ${token}` }, signal: life.signal },
+      )[Symbol.asyncIterator]();
     const managed = { kind: "node" as const, volume: "first.srv.first--node" };
     const copying = begin("first", { token: ROOT, ...managed });
     const { copyId } = (await copying.next()).value;

@@ -76,7 +76,11 @@ Deno.test("only an administrator controls a service with Docker's socket", async
 
   await t.step("a scoped token cannot put a workload next to the service", async () => {
     const template = { ...WEB, networkMode: "service:proxy" };
-    const services = [{ name: "guest", template, dependsOn: [{ service: "proxy", condition: "started" as const }] }];
+    const services = [{
+      name: "guest",
+      template,
+      dependsOn: [{ service: "proxy", condition: "started" as const }],
+    }];
     const denied = /granted it Docker's socket/;
     await assert.rejects(apps.run({ application: { name: "edge", services } }, as(scoped)), denied);
     await assert.rejects(deploy(scoped, [{ name: "guest", template: WEB }]), denied);

@@ -16,7 +16,8 @@ const REQUIRED = new Set(["ServiceRelease.service", "Service.template"]);
 /** Matches the type of a message in the output of protoc-gen-es. */
 const MESSAGE = /^export type (\w+) = Message<[^]*?^};$/gm;
 /** Matches a field of that type: its comment, its name in the .proto file, its name in TypeScript, and its type. */
-const FIELD = /^ {2}\/\*\*\n((?: {3}\*.*\n)*?) {3}\* @generated from field: .* (\w+) = .*\n.*\n {2}(\w+)\??: (.*);$/gm;
+const FIELD =
+  /^ {2}\/\*\*\n((?: {3}\*.*\n)*?) {3}\* @generated from field: .* (\w+) = .*\n.*\n {2}(\w+)\??: (.*);$/gm;
 
 const files = new Map(Deno.args.map((path) => [path, Deno.readTextFileSync(path)]));
 /** The sentences that list values, by `Message.field`. */
@@ -37,7 +38,8 @@ for (const [path, code] of files) {
 
 function narrowFields(code: string, message: string): string {
   return code.replace(FIELD, (whole, _comment, field: string, name: string, type: string) => {
-    const key = `${message}.${field}`, declare = (type: string) => whole.replace(/.*$/, `  ${name}: ${type};`);
+    const key = `${message}.${field}`,
+      declare = (type: string) => whole.replace(/.*$/, `  ${name}: ${type};`);
     if (REQUIRED.has(key)) return declare(type.replace(" | undefined", ""));
     return lists.has(key) ? declare([...new Set(valuesOf(key)), "NewerValue"].join(" | ")) : whole;
   });

@@ -4,7 +4,10 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { create } from "@bufbuild/protobuf";
-import { type WorkloadState, WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type WorkloadState,
+  WorkloadStateSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppRevisionSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { Channel } from "../../../runtime/lib/channel.ts";
 import { Changes } from "../../../runtime/lib/changes.ts";

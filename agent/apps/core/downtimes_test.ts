@@ -1,6 +1,9 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import { type WorkloadState, WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type WorkloadState,
+  WorkloadStateSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ServiceReleaseSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { BRIEF_UPDATE_MS, Downtimes } from "./downtimes.ts";
 import { observe } from "./problems.ts";

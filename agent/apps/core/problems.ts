@@ -1,4 +1,9 @@
-import type { Dependency, AppRollout, AppState, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type {
+  AppRollout,
+  AppState,
+  Dependency,
+  ServiceRelease,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isHealthy, servesUnchecked } from "../../cluster/core/instances.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { failsToWake } from "../../cluster/core/workload_change.ts";
@@ -139,7 +144,10 @@ export function isKnownToServe({ isLive, impairment, workload }: ListedInstance)
 }
 
 /** Reports whether a replica meets a condition of `depends_on` now. */
-export function meets(id: string, { condition, ...observed }: Observed & Pick<Dependency, "condition">): boolean {
+export function meets(
+  id: string,
+  { condition, ...observed }: Observed & Pick<Dependency, "condition">,
+): boolean {
   const workload = observed.instances.get(id)?.workload;
   if (observed.completedIds.includes(id) || workload?.status === "completed") return true;
   if (workload === undefined || condition === "completed") return false;

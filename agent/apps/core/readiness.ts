@@ -23,7 +23,10 @@ function isJob(situation: Situation, name: string): boolean {
   return isAwaited(situation, { name, condition: "completed" });
 }
 
-function isAwaited({ target }: Situation, { name, condition }: { name: string; condition: Dependency["condition"] }): boolean {
+function isAwaited(
+  { target }: Situation,
+  { name, condition }: { name: string; condition: Dependency["condition"] },
+): boolean {
   return target.services.some(({ service }) =>
     service.dependsOn.some((each) => each.service === name && each.condition === condition)
   );

@@ -1,6 +1,9 @@
 import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
-import { type WorkloadState, WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type WorkloadState,
+  WorkloadStateSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type DependencySchema, ServiceReleaseSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { MIN_UPTIME_MS } from "../../spec/limits.ts";

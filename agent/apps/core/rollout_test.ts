@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { failoverOf } from "../../spec/failover.ts";
 import { create } from "@bufbuild/protobuf";
-import { type WorkloadState, MountSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { MountSchema, type WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppRecordSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { Serving } from "../../cluster/core/routing/service_plan.ts";
 import { AppMemory } from "./app_memory.ts";

@@ -261,7 +261,11 @@ function lineageOf(revisions: readonly StoredRevision[], desired: string): Set<s
 
 function revisionState(
   { number, createdAtMs, createdBy, cause, services, previous }: AppRevision,
-  { before, status, problem }: { before: AppRevision | undefined; status: RevisionState["status"]; problem: string },
+  { before, status, problem }: {
+    before: AppRevision | undefined;
+    status: RevisionState["status"];
+    problem: string;
+  },
 ): RevisionState {
   // If the previous revision has been garbage-collected, the changes are unknown.
   const changes = before === undefined && previous !== ""

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../gossip/random.ts";
-import { type WorkloadState, Rank } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { Rank, type WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { DuplicateWatch, type Instance, InstanceIndex } from "./instances.ts";
 import { DUPLICATE_HOLD_MS, END_AGAIN_MS } from "./limits.ts";
 import { workload } from "./testing.ts";
@@ -93,7 +93,12 @@ function watched() {
     rank: () => Rank.MAJORITY,
   });
   const watch = new DuplicateWatch({ selfId: "self", instances: index });
-  const set = (nodeId: string, generation: bigint, nowMs: number, status: WorkloadState["status"] = "running") => {
+  const set = (
+    nodeId: string,
+    generation: bigint,
+    nowMs: number,
+    status: WorkloadState["status"] = "running",
+  ) => {
     index.set("w", nodeId, workload("w", { generation, status }));
     watch.check("w", nowMs);
   };

@@ -146,7 +146,9 @@ export class NodeTunnel implements Feature {
     const reason = this.#blockers.get(nodeId);
     if (reason === undefined && !this.#peers.has(nodeId)) return undefined;
     const { kind, port } = this.#ends.get(nodeId)!;
-    const state = reason === undefined ? this.#paths.statusOf(nodeId) : { status: "unusable" as const, reason };
+    const state = reason === undefined
+      ? this.#paths.statusOf(nodeId)
+      : { status: "unusable" as const, reason };
     return create(TunnelPathSchema, { nodeId, kind, port, ...state });
   }
 

@@ -179,11 +179,10 @@ Deno.test("one cause is one line, and those that it hits later make few messages
   /** Returns the lines of the message that these problems cause after some time. */
   const pass = (findings: Finding[], ms = 1) => {
     nowMs += ms;
-    const due: Alert[] = plan.due({ findings, isOver: () => true }, {
-      reported: [...reported.values()],
-      afterMs: 0,
-      nowMs,
-    });
+    const due: Alert[] = plan.due(
+      { findings, isOver: () => true },
+      { reported: [...reported.values()], afterMs: 0, nowMs },
+    );
     for (const each of due) {
       if (each.state === "firing") reported.set(identityOf(each), each);
       else reported.delete(identityOf(each));

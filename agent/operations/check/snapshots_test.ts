@@ -63,10 +63,10 @@ Deno.test("a snapshot misses no replica while a rolling update is taken back", (
   bench.deploy({ web: web("web:2"), last });
   bench.advance(22_000);
   const workloads = workloadsOf(bench, bench.replicas());
-  assert.deepEqual([bench.phase, workloads.filter(({ nodeId }) => nodeId === undefined).length], [
-    "failed",
-    0,
-  ]);
+  assert.deepEqual(
+    [bench.phase, workloads.filter(({ nodeId }) => nodeId === undefined).length],
+    ["failed", 0],
+  );
 });
 
 Deno.test("a snapshot omits a replaced replica that is still draining", () => {

@@ -105,10 +105,13 @@ Deno.test("a history is read again after a stop or a crash, despite a broken lin
   await Deno.writeTextFile(`${files.dir}/coverage.json`, '{"periods":[]}');
   for (const file of ["coverage.json", "events.jsonl"]) await Deno.utime(`${files.dir}/${file}`, 50, 50);
   await using store = await files.open();
-  assert.deepEqual([store.lastRun, await store.events()], [{ untilMs: 50_000, wasStopped: false }, [
-    event("a"),
-    event("b"),
-  ]]);
+  assert.deepEqual(
+    [store.lastRun, await store.events()],
+    [{ untilMs: 50_000, wasStopped: false }, [
+      event("a"),
+      event("b"),
+    ]],
+  );
 });
 
 Deno.test("a stop is recorded only after the lines are synced", async () => {
@@ -237,12 +240,10 @@ Deno.test("malformed entries of a file or of another node are left out", async (
     incidents: [incident("shop", NaN, 0), incident("blog", NOW_MS)],
     events: [event("a", "", Infinity), event("b")],
   }, "n2");
-  assert.deepEqual([store.lastRun, store.coverage.length, store.incidents(), await store.events()], [
-    undefined,
-    1,
-    [incident("blog", NOW_MS)],
-    [event("b")],
-  ]);
+  assert.deepEqual(
+    [store.lastRun, store.coverage.length, store.incidents(), await store.events()],
+    [undefined, 1, [incident("blog", NOW_MS)], [event("b")]],
+  );
 });
 
 Deno.test("responses leave out what is too old, and the incidents of an earlier application with the name", async () => {

@@ -91,11 +91,10 @@ Deno.test("a workload of a moved group may be restarted twice before it is healt
   using time = new FakeTime();
   const web = { id: "web", name: "shop/web.1" } as Member;
   const after = (restarts: number) =>
-    movesWith([{ status: "backing-off", restarts: 5 }, {
-      status: "running",
-      restarts: 5 + restarts,
-      exitCode: 1,
-    }])
+    movesWith([
+      { status: "backing-off", restarts: 5 },
+      { status: "running", restarts: 5 + restarts, exitCode: 1 },
+    ])
       .groupHealthFailure([web], WATCH);
   assert.equal(await time.run(after(2)), undefined);
   assert.equal(await time.run(after(3)), "shop/web.1: it stopped with exit code 1");

@@ -171,10 +171,13 @@ export class Failback implements AsyncDisposable {
       );
       const groups: HomeGroup[] = [];
       for (const before of present.of(home, Date.now())) {
-        const group = this.#review({ home, group: before }, {
-          volumes: before.volumes.flatMap((name) => elsewhere.get(name) ?? []),
-          replicas: before.slotIds.flatMap((id) => replicas.get(id) ?? []),
-        });
+        const group = this.#review(
+          { home, group: before },
+          {
+            volumes: before.volumes.flatMap((name) => elsewhere.get(name) ?? []),
+            replicas: before.slotIds.flatMap((id) => replicas.get(id) ?? []),
+          },
+        );
         // If the services are on their home node again, forget that an operator had moved them away. They can
         // return without an operator, for example if the node to which they were moved has failed.
         if (before.isAway && !group.isAway) await homes.setMovedAway({ home, group }, false);
@@ -264,10 +267,10 @@ export class Failback implements AsyncDisposable {
   async #fetchVolumes({ name: volume, holder }: Register): Promise<string> {
     const { network, recordSync } = this.#options;
     const { signal } = this.#closing;
-    const { awaited } = await network.client(HomeService, holder).sendHome({ volume }, {
-      signal,
-      timeoutMs: NO_TIMEOUT,
-    });
+    const { awaited } = await network.client(HomeService, holder).sendHome(
+      { volume },
+      { signal, timeoutMs: NO_TIMEOUT },
+    );
     if (awaited === "") await recordSync.catchUpAll(holder);
     return awaited;
   }

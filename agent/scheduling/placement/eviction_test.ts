@@ -36,7 +36,11 @@ Deno.test("an instance ends in favor of one on another node only if that node an
   let answers = false, stops = 0;
   const record = { request: create(VmSpawnRequestSchema), generation: 1, createdAtMs: 0, startedAtMs: 0 };
   const workload = { id: "web", phase: "running", record } as const;
-  const instances = [{ nodeId: "n2", isLive: true, workload: { status: "running" as const, health: "" as const } }];
+  const instances = [{
+    nodeId: "n2",
+    isLive: true,
+    workload: { status: "running" as const, health: "" as const },
+  }];
   const evictions = new Evictions(fake<EvictionsOptions>({
     core: {
       nodes: () => [],

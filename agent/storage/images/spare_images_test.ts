@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
-import { type WorkloadState,
+import {
   type VmSpawnRequest,
   VmSpawnRequestSchema,
+  type WorkloadState,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { EnsureOptions } from "../../../runtime/image/mod.ts";
 import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -125,7 +126,9 @@ Deno.test("a pulled image gets a spare if it can fail over and only one node has
   };
   const volume = { mounts: [{ type: "volume", source: "pg" }] };
   assert.equal(await count([{ replica: undefined }], { [TAG.respawn]: "1" }), 1);
-  for (const kept of [{ runtime: { name: "vm" } }, { status: "stopped" as const }, { ...volume, backup: {} }]) {
+  for (
+    const kept of [{ runtime: { name: "vm" } }, { status: "stopped" as const }, { ...volume, backup: {} }]
+  ) {
     assert.equal(await count([kept]), 1, JSON.stringify(kept));
   }
   assert.equal(await count([{}, { nodeId: "n1", status: "starting" }]), 1);

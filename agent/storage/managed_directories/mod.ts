@@ -5,8 +5,9 @@
  * performs the mounts.
  */
 
-import { type CoverStatus,
+import {
   CoverService,
+  type CoverStatus,
   FindWritersRequestSchema,
   IdentifiedPathSchema,
   type SettleCoversRequest,

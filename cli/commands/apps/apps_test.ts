@@ -46,7 +46,12 @@ Deno.test("apps lists applications, and the services, data and revisions of one"
   assert.match(out, /^shop: running\nhttp:/);
   assert.match(out, /^db +postgres:16 +1\/1 +d1 +shop_pg on n1$/m);
   assert.match(out, /^4 +5d +ann +deploy +serving +update web$/m);
-  const applications = [{ ...SHOP, status: "down" as const, troubles: ["db is down"], problem: "it is unhealthy" }];
+  const applications = [{
+    ...SHOP,
+    status: "down" as const,
+    troubles: ["db is down"],
+    problem: "it is unhealthy",
+  }];
   await using broken = await serveFakeApi({ apps: { list: () => ({ applications }) } });
   assert.match(
     (await runCli(["apps", "shop", "--api", broken.address])).out,
@@ -55,10 +60,10 @@ Deno.test("apps lists applications, and the services, data and revisions of one"
   const [service] = JSON.parse((await runCli(["apps", "shop", "--json", ...at])).out).services;
   assert.deepEqual(service.volumes, { shop_pg: "n1" });
   const missing = await runCli(["apps", "blog", ...at]);
-  assert.deepEqual([missing.code, missing.err], [
-    1,
-    'hypercore: Cannot show "blog": there is no such application\n',
-  ]);
+  assert.deepEqual(
+    [missing.code, missing.err],
+    [1, 'hypercore: Cannot show "blog": there is no such application\n'],
+  );
 });
 
 Deno.test("apps begins with the three answers and the problems, and keeps them out of the table", async () => {
@@ -170,7 +175,10 @@ Deno.test("an interrupt ends the command, but not the rollout", async () => {
       list,
       async *remove(_request, { signal }) {
         yield {
-          event: { case: "plan" as const, value: { changes: [{ service: "web", action: "remove" as const }] } },
+          event: {
+            case: "plan" as const,
+            value: { changes: [{ service: "web", action: "remove" as const }] },
+          },
         };
         await new Promise((resolve) => signal.addEventListener("abort", resolve));
       },

@@ -9,7 +9,10 @@ const LISTING =
 
 Deno.test("node add passes on what the machine can use, and names the rest", async () => {
   const entry = ["10.0.0.100", "10.0.1.100", "command"].map((subject) => ({ subject }));
-  const members = [{ status: "alive" as const, entry }, { status: "failed" as const, entry: [{ subject: "10.0.0.101" }] }];
+  const members = [
+    { status: "alive" as const, entry },
+    { status: "failed" as const, entry: [{ subject: "10.0.0.101" }] },
+  ];
   const cluster = fake<MembersResponse>({ members, entryCommand: "/etc/entry" });
   for (const hasFile of [true, false]) {
     let warnings = "";

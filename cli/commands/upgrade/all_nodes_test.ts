@@ -39,9 +39,9 @@ Deno.test("upgrade --all refuses a dead node, and a stranger in gossip", async (
 Deno.test("flags for other machines do not upgrade this one", async () => {
   for (const flag of ["--api", "--ssh", "--ssh-user"]) {
     const { code, err } = await runCli(["upgrade", "--binary", "new", flag, "far"]);
-    assert.deepEqual([code, err], [
-      2,
-      `hypercore: ${flag} needs --all; without that, only this machine is upgraded\n`,
-    ]);
+    assert.deepEqual(
+      [code, err],
+      [2, `hypercore: ${flag} needs --all; without that, only this machine is upgraded\n`],
+    );
   }
 });

@@ -32,14 +32,10 @@ Deno.test("list prints a table, ids, or a JSON array", async () => {
   assert.equal((await against({ cluster }, ["ps", "-q"])).out, "w1\n");
   const { out } = await against({ cluster }, ["list", "--json"]);
   const [only, ...others] = JSON.parse(out);
-  assert.deepEqual([only.id, only.image, only.node, only.cpus, only.ports, others], [
-    "w1",
-    "web:1",
-    "n1",
-    2,
-    { 80: 8080 },
-    [],
-  ]);
+  assert.deepEqual(
+    [only.id, only.image, only.node, only.cpus, only.ports, others],
+    ["w1", "web:1", "n1", 2, { 80: 8080 }, []],
+  );
   assert.ok(!out.includes("SECRET"));
   assert.deepEqual(
     JSON.parse((await against({ cluster: { list: () => ({ states: [] }) } }, ["list", "--json"])).out),
@@ -115,10 +111,10 @@ Deno.test("stop continues with the other workloads if one cannot be stopped", as
   };
   const ids = Array.from({ length: 40 }, (_, i) => `w${i + 1}`);
   const { code, out, err } = await against({ cluster }, ["stop", ...ids]);
-  assert.deepEqual([code, err], [
-    1,
-    'hypercore: Cannot stop "w1": no such id\nStopped and removed 39 workloads.\n',
-  ]);
+  assert.deepEqual(
+    [code, err],
+    [1, 'hypercore: Cannot stop "w1": no such id\nStopped and removed 39 workloads.\n'],
+  );
   assert.deepEqual(out.trimEnd().split("\n").sort(), ids.slice(1).sort());
 });
 

@@ -48,9 +48,12 @@ function shop(placed: Record<string, WorkloadState[]>, condition: Dependency["co
 }
 
 Deno.test("rule 4i: a replica fails over once its dependency meets the condition", () => {
-  const steps = [{ status: "starting" as const }, { health: "starting" as const }, { health: "healthy" as const }, {
-    status: "completed" as const,
-  }];
+  const steps = [
+    { status: "starting" as const },
+    { health: "starting" as const },
+    { health: "healthy" as const },
+    { status: "completed" as const },
+  ];
   for (const [condition, metAt] of Object.entries({ started: 1, healthy: 2, completed: 3 })) {
     const { run, fail, startsWithin } = shop({ a: [replica("db"), replica("web")] }, condition);
     fail("a");

@@ -1,5 +1,5 @@
 import { isIPv4 } from "node:net";
-import type { WorkloadState, VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { VmSpawnRequest, WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { publishedDomains } from "../../../spec/domain.ts";
 import { overlap, parsePublished, type PublishedMapping } from "../../../spec/ports.ts";
 import { httpPortsOf, isPrivatePort } from "../../../spec/routing.ts";

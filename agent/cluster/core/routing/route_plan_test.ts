@@ -1,10 +1,11 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import { type WorkloadState,
+import {
   PublishedPortSchema,
   Rank,
   ReplicaSchema,
   VmSpawnRequestSchema,
+  type WorkloadState,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { InstanceIndex } from "../instances.ts";
 import { RoutePlan } from "./route_plan.ts";
@@ -247,9 +248,8 @@ Deno.test("invalid domains and ports lead nowhere, and are reported once", () =>
     set("b", "n1", { restarts, sourceRequest: spawnRequest({ publish: [create(PublishedPortSchema)] }) });
     plan.update();
   }
-  assert.deepEqual([invalid, plan.published(), plan.list().flatMap(({ domains }) => domains)], [
-    ["a", "b"],
-    [],
-    [],
-  ]);
+  assert.deepEqual(
+    [invalid, plan.published(), plan.list().flatMap(({ domains }) => domains)],
+    [["a", "b"], [], []],
+  );
 });

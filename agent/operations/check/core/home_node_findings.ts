@@ -14,7 +14,12 @@ import { someOf } from "./snapshot.ts";
 export function homeNodeFindings(application: string, home: AppHome | undefined): Finding[] {
   if (home === undefined) return [];
   return home.folders.flatMap((state): Finding[] => {
-    const line = { topic: "folder", subject: application, text: homeDirectoryText(state, home), remedy: "" } as const;
+    const line = {
+      topic: "folder",
+      subject: application,
+      text: homeDirectoryText(state, home),
+      remedy: "",
+    } as const;
     const directory = state.folder!;
     const hasLateChanges = directory.lateChanges.length > 0;
     if (home.isLost) return [{ ...line, status: "ok", isNote: true }];

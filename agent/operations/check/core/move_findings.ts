@@ -19,7 +19,12 @@ export function moveFindings(instances: readonly ListedInstance[]): Finding[] {
     const omitted = sentences.length - MAX_MOVE_REASONS;
     const shown = sentences.slice(0, MAX_MOVE_REASONS);
     if (omitted > 0) shown.push(`${omitted} more moves wait for other reasons`);
-    const line = { topic: "move", subject: nodeName, aspect: pendingMove!.cause, text: shown.join("; ") } as const;
+    const line = {
+      topic: "move",
+      subject: nodeName,
+      aspect: pendingMove!.cause,
+      text: shown.join("; "),
+    } as const;
     if (blocked.length === 0) return { ...line, status: "ok", isNote: true, remedy: "" };
     return { ...line, status: "warning", remedy: remedyOf(pendingMove!.cause, nodeName) };
   });

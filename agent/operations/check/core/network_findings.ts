@@ -163,7 +163,7 @@ function causesOf({ need, from, to, protocol, port }: Failure): Cause[] {
     block.need === need
       ? block.port === 0 ||
         block.protocol === protocol && (!block.isServer && from !== to && need !== "mirrors" ||
-            block.port <= port && port <= block.lastPort)
+          block.port <= port && port <= block.lastPort)
       : need === "published" && block.need === "forwarding" ||
         need === "forwarding" && block.need === "services";
   const of = (node: NodeInfo, isServer?: boolean) =>

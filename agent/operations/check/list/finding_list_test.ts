@@ -149,9 +149,11 @@ Deno.test("neither an update nor a node's death ends a problem", () => {
 Deno.test("each problem of a volume has its own identity, and a remedy", () => {
   const { scene, list, wrong } = site();
   const copies = [{ id: "c", nodeId: "n1", nodeName: "n1", isInSync: true }];
-  scene.volume("pg", {}, {
-    mirroring: { ...PLAIN, wanted: 2, copies, differingBlocks: 1, isNearlyFull: true },
-  });
+  scene.volume(
+    "pg",
+    {},
+    { mirroring: { ...PLAIN, wanted: 2, copies, differingBlocks: 1, isNearlyFull: true } },
+  );
   scene.volume(divergedName("data", 0));
   assert.equal(new Set(wrong()).size, 4);
   const remedies = list.assess().findings.map(({ remedy }) => remedy);

@@ -138,10 +138,10 @@ Deno.test("an outage begins with the loss of the last replica", () => {
       web: [replica({ absence: down }), replica({ ...second, absence: { ...down, sinceMs: 150_000 } })],
     })
     .sees(160, { web: [replica({ node: "n3" }), replica({ ...second, node: "n3" })] });
-  assert.deepEqual(witness.incidents.map(({ node, outageMs }) => [node, outageMs]), [["n1", 10_000], [
-    "n2",
-    10_000,
-  ]]);
+  assert.deepEqual(witness.incidents.map(({ node, outageMs }) => [node, outageMs]), [
+    ["n1", 10_000],
+    ["n2", 10_000],
+  ]);
 });
 
 Deno.test("a shutdown that hands a service over has no outage", () => {
@@ -165,7 +165,8 @@ Deno.test("the restart of an agent is an incident only for HTTP that no other re
 });
 
 Deno.test("an update is an incident only if it fails, with the outage since its start", () => {
-  const halted = { web: [{ id: "w1", isAvailable: false }] }, rolling = { revision: 2, phase: "rolling" as const };
+  const halted = { web: [{ id: "w1", isAvailable: false }] },
+    rolling = { revision: 2, phase: "rolling" as const };
   const begun = () => well().sees(10, { web: [replica()] }, rolling).sees(12, halted, rolling);
   assert.deepEqual(
     begun().sees(20, { web: [replica({ id: "w2" })] }, { revision: 2, servingRevision: 2 }).incidents,
@@ -207,10 +208,11 @@ Deno.test("a failed update claims no outage only if none can have happened", () 
     .sees(20, { web: [replica({ crashes: 1, restarts: 1 })] }, failed);
   assert.match(told(crashing).join(), /The update caused no outage, but another incident/);
   const first = { revision: 1, servingRevision: 0, isMigration: true };
-  const migration = new Witness().sees(10, {}, { ...rolling, ...first }).sees(20, {}, {
-    ...failed,
-    ...first,
-  });
+  const migration = new Witness().sees(10, {}, { ...rolling, ...first }).sees(
+    20,
+    {},
+    { ...failed, ...first },
+  );
   assert.match(told(migration)[0], /was stopped in Docker for the migration/);
 });
 
@@ -233,11 +235,10 @@ Deno.test("the absence of a node ends with its return, also if its replica was i
   for (const kind of ["agent-stopped", "node-down"] as const) {
     const ill = (absence?: Absence) => ({ web: [replica({ health: "unhealthy", absence })] });
     const witness = well().sees(10, ill()).sees(20, ill({ kind, sinceMs: 20_000 })).sees(24, ill());
-    assert.deepEqual(witness.incidents.map(({ kind, endedAtMs, outageMs }) => [kind, endedAtMs, outageMs]), [[
-      "unhealthy",
-      0,
-      0,
-    ], [kind, 24_000, 4_000]]);
+    assert.deepEqual(witness.incidents.map(({ kind, endedAtMs, outageMs }) => [kind, endedAtMs, outageMs]), [
+      ["unhealthy", 0, 0],
+      [kind, 24_000, 4_000],
+    ]);
   }
 });
 
@@ -353,12 +354,15 @@ Deno.test("twelve services that stall for one reason are one incident with a row
   witness.sees(1, services([])).sees(10, services(names));
   for (const at of names.keys()) witness.sees(20 + at, services(names.slice(at + 1)));
   const [{ failure, response, downtimes, impact }, ...others] = describeAll(witness.incidents, 60_000);
-  assert.deepEqual([failure, response, impact, others], [
-    '"a", "b", "c" and 9 more could not work on node n1: a volume takes no writes: the disk hangs.',
-    '"a", "b", "c" and 9 more continued without a restart.',
-    "",
-    [],
-  ]);
+  assert.deepEqual(
+    [failure, response, impact, others],
+    [
+      '"a", "b", "c" and 9 more could not work on node n1: a volume takes no writes: the disk hangs.',
+      '"a", "b", "c" and 9 more continued without a restart.',
+      "",
+      [],
+    ],
+  );
   assert.deepEqual(
     downtimes,
     names.map((name, at) => ({ services: [name], text: `down for about ${10 + at} s` })).reverse(),

@@ -94,13 +94,10 @@ async function removePart(
   }
   const selections = staying.length > 0 && own.length === 0 ? [] : [{ application, services }];
   if (selections.length === 0) await confirmEarlierRemoval({ application, services }, api);
-  const code = await removeTargets({
-    ...command,
-    selections,
-    ids: [],
-    verb: "remove",
-    options: { ...options, volumes: undefined },
-  }, { renewsVolumes: !options.volumes });
+  const code = await removeTargets(
+    { ...command, selections, ids: [], verb: "remove", options: { ...options, volumes: undefined } },
+    { renewsVolumes: !options.volumes },
+  );
   if (code !== exitCode.ok) return code;
   if (options.volumes) {
     await deleteProjectVolumes(application, {

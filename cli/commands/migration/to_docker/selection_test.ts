@@ -12,7 +12,10 @@ Deno.test("Docker gets the profiles of the deployed services, and starts no othe
 });
 
 Deno.test("a volume is in use if another project writes to it while its owner is down", () => {
-  const owner = [{ name: "blog_rows", state: "unused" as const }, { name: "blog_archive", state: "unused" as const }];
+  const owner = [
+    { name: "blog_rows", state: "unused" as const },
+    { name: "blog_archive", state: "unused" as const },
+  ];
   const writer = [{ name: "blog_rows", state: "used" as const }];
   assert.deepEqual(usedVolumes([owner, writer]), new Set(["blog_rows"]));
 });
