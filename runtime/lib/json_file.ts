@@ -11,22 +11,24 @@ export interface JsonFileOptions<T> {
   check?: (value: T) => unknown;
   /** Whether the file need not survive a crash of the machine, so that writes are not synced. */
   isVolatile?: boolean;
+  /** Path of the temporary file, for a file with a single writer. By default, each write uses a new path. */
+  draft?: string;
 }
 
 /** A small file with one JSON value, which is replaced atomically. */
 export class JsonFile<T> {
-  readonly #path: string;
+  readonly path: string;
   readonly #options: JsonFileOptions<T>;
 
   constructor(path: string, options: JsonFileOptions<T>) {
-    this.#path = path;
+    this.path = path;
     this.#options = options;
   }
 
   /** Returns undefined if the file does not exist. An error of the file system is thrown, and is no damage. */
   async read(): Promise<T | undefined> {
     const { onDamage, check } = this.#options;
-    const text = await readIfExists(this.#path);
+    const text = await readIfExists(this.path);
     if (text === undefined) return undefined;
     try {
       const value: T = JSON.parse(text);
@@ -34,11 +36,11 @@ export class JsonFile<T> {
       return value;
     } catch (cause) {
       if (onDamage !== "throw") return onDamage(reasonOf(cause));
-      throw cannot(`read "${this.#path}"`, "failed", `it is damaged (${reasonOf(cause)})`, { cause });
+      throw cannot(`read "${this.path}"`, "failed", `it is damaged (${reasonOf(cause)})`, { cause });
     }
   }
 
   write(value: T): Promise<void> {
-    return writeAtomically(this.#path, JSON.stringify(value), { isVolatile: this.#options.isVolatile });
+    return writeAtomically(this.path, JSON.stringify(value), this.#options);
   }
 }

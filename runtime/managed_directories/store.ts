@@ -1,13 +1,7 @@
 import { resolve } from "node:path";
 import { sha256Hex } from "../lib/digests.ts";
-import {
-  ignoreMissing,
-  makeDirectory,
-  readIfExists,
-  removeAll,
-  syncDirectory,
-  writeAtomically,
-} from "../lib/files.ts";
+import { ignoreMissing, makeDirectory, removeAll, syncDirectory } from "../lib/files.ts";
+import { JsonFile } from "../lib/json_file.ts";
 
 /** Prefix of the id of every managed directory. No container id has this prefix. */
 export const MANAGED_DIRECTORY_PREFIX = "cover_";
@@ -127,9 +121,8 @@ export class ManagedDirectoryStore {
     return managedDirectories.filter((each) => each !== undefined).sort((a, b) => a.path < b.path ? -1 : 1);
   }
 
-  async get(id: string): Promise<ManagedDirectory | undefined> {
-    const text = await readIfExists(`${this.#dir}/${id}.json`);
-    return text === undefined ? undefined : JSON.parse(text);
+  get(id: string): Promise<ManagedDirectory | undefined> {
+    return stateFile(`${this.#dir}/${id}.json`).read();
   }
 
   /**
@@ -137,7 +130,7 @@ export class ManagedDirectoryStore {
    * lock.
    */
   async put(managed: ManagedDirectory): Promise<ManagedDirectory> {
-    await writeAtomically(`${this.#dir}/${managed.id}.json`, JSON.stringify(managed));
+    await stateFile(`${this.#dir}/${managed.id}.json`).write(managed);
     return managed;
   }
 
@@ -166,8 +159,8 @@ export class ManagedDirectoryStore {
     for (const { name } of await this.#entries()) {
       const remains = /\.(original|nothing)\.ended$/.exec(name)?.[1] as Remains | undefined;
       const file = `${this.#dir}/${name}`;
-      const text = remains && await readIfExists(file);
-      if (text !== undefined) ends.push({ managed: JSON.parse(text), remains: remains!, file });
+      const managed = remains && await stateFile(file).read();
+      if (managed !== undefined) ends.push({ managed, remains: remains!, file });
     }
     return ends;
   }
@@ -232,4 +225,8 @@ export class ManagedDirectoryStore {
 /** Returns the current path of a managed directory. */
 export function locationOf({ path, movedTo }: ManagedDirectory): string {
   return movedTo ?? path;
+}
+
+function stateFile(path: string): JsonFile<ManagedDirectory> {
+  return new JsonFile(path, { onDamage: "throw" });
 }

@@ -1,7 +1,8 @@
 import { diskLevelOf } from "../kernel/disk_level.ts";
 import { AbortScope, Cached, sleep, untilAborted } from "../lib/async.ts";
 import { cannot, reasonOf, type RuntimeError } from "../lib/errors.ts";
-import { directories, readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
+import { directories, removeAll } from "../lib/files.ts";
+import { JsonFile } from "../lib/json_file.ts";
 import type { CopyContext } from "./context.ts";
 import { type Lag, PeerError, type PrimaryState } from "./contract.ts";
 import { Daemon, faultReason } from "./daemon.ts";
@@ -78,16 +79,13 @@ interface ProbeOptions {
 export class BackEnds {
   readonly #context: CopyContext;
   readonly #image: Image;
-  readonly #record: string;
+  readonly #record: JsonFile<BackEnd>;
   /**
    * Health check requests that a QEMU daemon has not answered yet, with their start times, by daemon and NBD
    * export. A later check waits for the same request, because new requests would pile up in the daemon.
    */
   readonly #probes = new Map<string, { answer: Promise<void>; sinceMs: number }>();
-  readonly #current = new Cached<BackEnd | undefined>(async () => {
-    const text = await readIfExists(this.#record);
-    return text === undefined ? undefined : JSON.parse(text);
-  });
+  readonly #current = new Cached<BackEnd | undefined>(() => this.#record.read());
   /**
    * The NBD connections over which health checks are sent, to the replicating QEMU daemon that was checked
    * last.
@@ -97,7 +95,7 @@ export class BackEnds {
   constructor(context: CopyContext, image: Image) {
     this.#context = context;
     this.#image = image;
-    this.#record = `${context.dir}/current.json`;
+    this.#record = new JsonFile(`${context.dir}/current.json`, { onDamage: "throw", isVolatile: true });
   }
 
   /**
@@ -226,7 +224,7 @@ export class BackEnds {
   async remove(): Promise<void> {
     await this.#removeDaemons();
     this.disconnect();
-    await removeAll(this.#record).finally(() => this.#current.invalidate());
+    await removeAll(this.#record.path).finally(() => this.#current.invalidate());
     await removeAll(`${this.#context.dir}/${BACK_END_SOCKET}`);
   }
 
@@ -358,8 +356,7 @@ export class BackEnds {
   }
 
   #store(back: BackEnd): Promise<void> {
-    return writeAtomically(this.#record, JSON.stringify(back), { isVolatile: true })
-      .finally(() => this.#current.invalidate());
+    return this.#record.write(back).finally(() => this.#current.invalidate());
   }
 
   #failure(reason: string): RuntimeError {

@@ -1,5 +1,5 @@
-import { readIfExists, writeAtomically } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
+import { JsonFile } from "../lib/json_file.ts";
 import { checkedId } from "./context.ts";
 import { type BlockRange, type Peer, PeerError } from "./contract.ts";
 import type { FrontEnd } from "./front_end.ts";
@@ -207,9 +207,8 @@ export class Stamper {
    * undefined if that is unknown, or if the image's size has changed since.
    */
   async #baseline(peerId: string): Promise<Baseline | undefined> {
-    const text = await readIfExists(this.#record(peerId));
-    if (text === undefined) return undefined;
-    const baseline: Baseline = JSON.parse(text);
+    const baseline = await this.#record(peerId).read();
+    if (baseline === undefined) return undefined;
     const { bitmap, sizeBytes } = baseline;
     const isValid = bitmap === await this.#front.bitmapOf(peerId) &&
       sizeBytes === await this.#image.sizeBytes();
@@ -217,16 +216,16 @@ export class Stamper {
   }
 
   async #setBaseline(peerId: string, stamp: Stamp, pending: readonly BlockRange[] = []): Promise<void> {
-    const baseline: Baseline = {
+    await this.#record(peerId).write({
       pending: pending.map(({ first, count }) => [first, count]),
       bitmap: await this.#front.bitmapOf(peerId),
       stamp,
       sizeBytes: await this.#image.sizeBytes(),
-    };
-    await writeAtomically(this.#record(peerId), JSON.stringify(baseline), { isVolatile: true });
+    });
   }
 
-  #record(peerId: string): string {
-    return `${this.#front.daemon.dir}/baseline-${checkedId(peerId)}`;
+  #record(peerId: string): JsonFile<Baseline> {
+    const path = `${this.#front.daemon.dir}/baseline-${checkedId(peerId)}`;
+    return new JsonFile(path, { onDamage: "throw", isVolatile: true });
   }
 }

@@ -1,4 +1,5 @@
-import { ignoreMissing, readIfExists, writeAtomically } from "../lib/files.ts";
+import { ignoreMissing, readIfExists } from "../lib/files.ts";
+import { JsonFile } from "../lib/json_file.ts";
 import { IdRanges } from "../userns/id_ranges.ts";
 import { type CniResult, type VethLink, vethLink } from "./cni.ts";
 import type { NetworkRules } from "../contract/network_rules.ts";
@@ -45,8 +46,7 @@ export class NetworkRecords {
   constructor(readonly dir: string) {}
 
   async write(record: NetworkRecord): Promise<void> {
-    const path = this.#path(record.id);
-    await writeAtomically(path, JSON.stringify(record), { draft: `${path}.tmp`, isVolatile: true });
+    await this.#file(record.id).write(record);
   }
 
   /**
@@ -54,14 +54,14 @@ export class NetworkRecords {
    * as partially created.
    */
   async read(id: string): Promise<NetworkRecord | undefined> {
-    const text = await readIfExists(this.#path(id));
-    if (text === undefined) return undefined;
-    try {
-      return { ...JSON.parse(text), id };
-    } catch (error) {
-      if (!(error instanceof SyntaxError)) throw error;
-      return { id, tap: false, complete: false };
-    }
+    const record = await this.#file(id).read();
+    return record === undefined ? undefined : { ...record, id };
+  }
+
+  #file(id: string): JsonFile<NetworkRecord> {
+    const path = this.#path(id);
+    const onDamage = () => ({ id, tap: false, complete: false });
+    return new JsonFile<NetworkRecord>(path, { onDamage, draft: `${path}.tmp`, isVolatile: true });
   }
 
   async remove(id: string): Promise<void> {

@@ -1,8 +1,8 @@
 import { existsSync } from "node:fs";
 import type { RunCommand } from "../lib/command.ts";
-import { cannot, reasonOf } from "../lib/errors.ts";
-import { writeAtomically } from "../lib/files.ts";
+import { cannot } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
+import { JsonFile } from "../lib/json_file.ts";
 import { INTERFACE_PREFIX, PORT_LOOP_PREFIX } from "./interface_names.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 import { IS_ADMITTED } from "./tables.ts";
@@ -50,13 +50,13 @@ export class Routing {
    * File that lists the interfaces on which forwarding was already on before the agent enabled it. The file
    * does not exist if there were none.
    */
-  readonly #file: string;
+  readonly #file: JsonFile<string[]>;
   #hasEnabled = false;
 
   constructor(
     private readonly options: { dataDir: string; run: RunCommand; writeSysctl: WriteSysctl; log: Log },
   ) {
-    this.#file = `${options.dataDir}/network/routed.json`;
+    this.#file = new JsonFile(`${options.dataDir}/network/routed.json`, { onDamage: "throw" });
   }
 
   /**
@@ -69,8 +69,8 @@ export class Routing {
     const isRouter = on.includes(ALL);
     if (!isRouter && off.includes(DEFAULT)) {
       const routed = this.#hasEnabled ? [] : on.filter((name) => !name.startsWith(INTERFACE_PREFIX));
-      if (routed.length > 0) await writeAtomically(this.#file, JSON.stringify(routed));
-      else if (existsSync(this.#file)) await Deno.remove(this.#file);
+      if (routed.length > 0) await this.#file.write(routed);
+      else if (existsSync(this.#file.path)) await Deno.remove(this.#file.path);
     }
     const result = await guard(isRouter ? "all" : await this.#routed());
     // Enable forwarding in the default setting for new interfaces first, and then on each interface. An agent
@@ -102,12 +102,7 @@ export class Routing {
   }
 
   async #routed(): Promise<string[]> {
-    if (!existsSync(this.#file)) return [];
-    try {
-      return JSON.parse(await Deno.readTextFile(this.#file));
-    } catch (cause) {
-      throw cannot(`read "${this.#file}"`, "failed", reasonOf(cause), { cause });
-    }
+    return await this.#file.read() ?? [];
   }
 
   /** Returns the names of the interfaces with and without IPv4 forwarding, including {@linkcode ALL} and {@linkcode DEFAULT}. */

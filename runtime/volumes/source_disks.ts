@@ -1,5 +1,5 @@
-import { readIfExists, writeAtomically } from "../lib/files.ts";
 import { isWithin } from "../lib/paths.ts";
+import { JsonFile } from "../lib/json_file.ts";
 import { type HostMount, managedMounts, mountsAt, readMountTable } from "./mount_table.ts";
 
 /**
@@ -14,10 +14,10 @@ type MountPoints = Record<string, string>;
  * empty or has old files.
  */
 export class SourceDisks {
-  readonly #file: string;
+  readonly #file: JsonFile<MountPoints>;
 
   constructor(dataDir: string) {
-    this.#file = `${dataDir}/source-disks.json`;
+    this.#file = new JsonFile(`${dataDir}/source-disks.json`, { onDamage: "throw", check: Object.keys });
   }
 
   /**
@@ -77,22 +77,21 @@ export class SourceDisks {
 
   /** Applies `change`, and stores the result if it differs. Takes the lock only in that case. */
   async #update(change: (mountPoints: MountPoints) => void): Promise<void> {
-    const changedText = async () => {
+    const changed = async () => {
       const mountPoints = await this.#read();
       const before = JSON.stringify(mountPoints);
       change(mountPoints);
-      const after = JSON.stringify(mountPoints);
-      return after === before ? undefined : after;
+      return JSON.stringify(mountPoints) === before ? undefined : mountPoints;
     };
-    if (await changedText() === undefined) return;
-    using lock = await Deno.open(`${this.#file}.lock`, { create: true, write: true, mode: 0o600 });
+    if (await changed() === undefined) return;
+    using lock = await Deno.open(`${this.#file.path}.lock`, { create: true, write: true, mode: 0o600 });
     await lock.lock(true);
-    const text = await changedText();
-    if (text !== undefined) await writeAtomically(this.#file, text);
+    const mountPoints = await changed();
+    if (mountPoints !== undefined) await this.#file.write(mountPoints);
   }
 
   async #read(): Promise<MountPoints> {
-    return JSON.parse(await readIfExists(this.#file) ?? "{}");
+    return await this.#file.read() ?? {};
   }
 }
 

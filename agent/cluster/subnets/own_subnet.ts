@@ -1,7 +1,7 @@
 import { systemRandom } from "../../../gossip/mod.ts";
 import { prefixOf } from "../../../runtime/lib/cidr.ts";
-import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
-import { readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
+import { JsonFile } from "../../../runtime/lib/json_file.ts";
 import { parseSubnet, parseVirtualNetwork } from "../../../runtime/network/subnet.ts";
 import type { AgentConfig } from "../../config.ts";
 import {
@@ -93,7 +93,7 @@ export class OwnSubnet {
    */
   static async open(config: AgentConfig, options: OwnSubnetOptions): Promise<OwnSubnet> {
     const { dataDir } = config;
-    const before = await readSubnet(dataDir);
+    const before = await subnetFile(dataDir).read();
     const stored = before === undefined ? firstSubnet(config, options) : nextSubnet(before, config, options);
     const own = new OwnSubnet(stored, { ...options, dataDir });
     if (stored !== before) await own.#store(stored);
@@ -136,7 +136,7 @@ export class OwnSubnet {
   }
 
   async #store(stored: StoredSubnet): Promise<void> {
-    await writeAtomically(`${this.#dataDir}/${SUBNET_FILE}`, JSON.stringify(stored));
+    await subnetFile(this.#dataDir).write(stored);
     this.#stored = stored;
   }
 }
@@ -144,7 +144,7 @@ export class OwnSubnet {
 /** Throws `invalid` if `--subnet`, `--subnet-pool` or `--virtual-network` cannot be used on a machine with these routes. */
 export async function checkSubnetSettings(config: AgentConfig, all: readonly HostRoute[]): Promise<void> {
   const { subnet, subnetPool: pool } = config;
-  const stored = await readSubnet(config.dataDir);
+  const stored = await subnetFile(config.dataDir).read();
   const given = config.virtualNetwork && parseVirtualNetwork(config.virtualNetwork);
   const virtualNetwork = given ??
     (stored ? stored.virtualNetwork : chooseRanges({ subnet, pool }, classifyRoutes(all)).virtualNetwork);
@@ -182,7 +182,7 @@ export function machineSubnets({ cidr, further = [] }: Pick<Claim, "cidr" | "fur
  * damaged.
  */
 export async function subnetsInUse(config: Pick<AgentConfig, "dataDir" | "subnet">): Promise<MachineSubnets> {
-  const stored = await readSubnet(config.dataDir);
+  const stored = await subnetFile(config.dataDir).read();
   return machineSubnets(stored?.former ?? stored ?? { cidr: config.subnet ?? DEFAULT_SUBNET });
 }
 
@@ -242,20 +242,17 @@ function nextSubnet(
   };
 }
 
-async function readSubnet(dataDir: string): Promise<StoredSubnet | undefined> {
+function subnetFile(dataDir: string): JsonFile<StoredSubnet> {
   const path = `${dataDir}/${SUBNET_FILE}`;
-  const text = await readIfExists(path);
-  if (text === undefined) return undefined;
-  try {
-    const stored: StoredSubnet = JSON.parse(text);
-    for (const cidr of [stored.cidr, stored.pool ?? DEFAULT_POOL]) parseSubnet(cidr);
-    for (const { cidr } of stored.further ?? []) parseSubnet(cidr);
-    parseVirtualNetwork(virtualNetworkOf(stored));
-    if (!Number.isSafeInteger(stored.sinceMs)) throw new Error("it has no valid timestamp");
-    return stored;
-  } catch (cause) {
-    throw new Error(`Cannot read "${path}": ${reasonOf(cause)}; delete it and reboot for a new subnet`, {
-      cause,
-    });
-  }
+  return new JsonFile<StoredSubnet>(path, {
+    check(stored) {
+      for (const cidr of [stored.cidr, stored.pool ?? DEFAULT_POOL]) parseSubnet(cidr);
+      for (const { cidr } of stored.further ?? []) parseSubnet(cidr);
+      parseVirtualNetwork(virtualNetworkOf(stored));
+      if (!Number.isSafeInteger(stored.sinceMs)) throw new Error("it has no valid timestamp");
+    },
+    onDamage(reason) {
+      throw new Error(`Cannot read "${path}": ${reason}; delete it and reboot for a new subnet`);
+    },
+  });
 }

@@ -9,8 +9,9 @@ import {
 } from "../../../proto/gen/hypercore/v1/history_pb.ts";
 import { collectGarbage } from "../../../runtime/deno/free_memory.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { ignoreMissing, makeDirectory, readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
+import { ignoreMissing, makeDirectory } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { JsonFile } from "../../../runtime/lib/json_file.ts";
 import { bestOf, continued, type Coverage, doubted, leadMs } from "./core/coverage.ts";
 import { MAX_EVENT_FILE_BYTES, RELAPSE_MS } from "./core/limits.ts";
 import { isNearGap, isSuperseded, mergeIncidents, missingEvents, shifted } from "./core/merge.ts";
@@ -113,13 +114,13 @@ export class HistoryStore implements AsyncDisposable {
       this.#setIncidents([
         ...latest.values().map((each) => each.endedAtMs > 0 ? each : { ...each, hasGap: true }),
       ]);
-      const text = await readIfExists(this.#coveragePath);
-      if (text === undefined) return undefined;
-      const { periods, stoppedAtMs } = JSON.parse(text) as { periods: Coverage; stoppedAtMs?: number };
+      const stored = await this.#coverageFile.read();
+      if (stored === undefined) return undefined;
+      const { periods, stoppedAtMs } = stored;
       if (![...periods, { fromMs: stoppedAtMs }].every((each) => isWellFormed(PeriodSchema, each))) {
         throw new Error("coverage.json is damaged");
       }
-      const files = [this.#coveragePath, `${this.#dir}/events.jsonl`];
+      const files = [this.#coverageFile.path, `${this.#dir}/events.jsonl`];
       const stats = await Promise.all(files.map((path) => Deno.stat(path).catch(ignoreMissing)));
       const aliveMs = stoppedAtMs ?? Math.max(...stats.map((stat) => stat?.mtime?.getTime() ?? 0));
       // Cap the time at the present, because the clock may have been set back.
@@ -177,7 +178,7 @@ export class HistoryStore implements AsyncDisposable {
     const now = new Date(this.#options.nowMs());
     // Update the modification time of the file that tracks when this agent was running. If that fails,
     // rewrite the file, which may be missing because the disk was full.
-    Deno.utime(this.#coveragePath, now, now).catch(() => this.#saveCoverage());
+    Deno.utime(this.#coverageFile.path, now, now).catch(() => this.#saveCoverage());
   }
 
   addEvent(event: StoredEvent): void {
@@ -281,20 +282,17 @@ export class HistoryStore implements AsyncDisposable {
     return this.#incidentFile.edit({ isKept: () => false, added: () => this.incidents().map(lineOf) });
   }
 
-  get #coveragePath(): string {
-    return `${this.#dir}/coverage.json`;
+  get #coverageFile(): JsonFile<{ periods: Coverage; stoppedAtMs?: number }> {
+    const path = `${this.#dir}/coverage.json`;
+    return new JsonFile(path, { onDamage: "throw", draft: `${path}.new` });
   }
 
   #saveCoverage(stoppedAtMs?: number): void {
-    const path = this.#coveragePath;
+    const file = this.#coverageFile;
     this.#saving = this.#saving
-      .then(() =>
-        writeAtomically(path, JSON.stringify({ periods: this.#coverage, stoppedAtMs }), {
-          draft: `${path}.new`,
-        })
-      )
+      .then(() => file.write({ periods: this.#coverage, stoppedAtMs }))
       .catch((error) =>
-        this.#options.log.warn("cannot write the history", { file: path, error: reasonOf(error) })
+        this.#options.log.warn("cannot write the history", { file: file.path, error: reasonOf(error) })
       );
   }
 
