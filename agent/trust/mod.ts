@@ -77,7 +77,7 @@ export function resumeTrust(
     },
 ): void {
   manager.applyNetworkPolicies({ isFirst: true });
-  stack.defer(policies.store.onChange(() => manager.applyNetworkPolicies()));
+  stack.use(policies.store.changes.listen(() => manager.applyNetworkPolicies()));
   proofs.recorder.resume(later.started);
 }
 

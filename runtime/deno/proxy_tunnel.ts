@@ -39,7 +39,7 @@ export async function openTunnel(url: URL, proxy: URL): Promise<net.Socket> {
   try {
     if (proxy.protocol !== "http:") throw new Error("only proxy URLs that begin with http:// are supported");
     const socket = net.connect({ host: bareHost(proxy), port: Number(proxy.port || 80) });
-    const credentials = Buffer.from(unescape(`${proxy.username}:${proxy.password}`)).toString("base64");
+    const credentials = Buffer.from(unescape(`${proxy.username}:${proxy.password}`)).toBase64();
     const authorization = proxy.username === "" ? "" : `Proxy-Authorization: Basic ${credentials}\r\n`;
     socket.write(`CONNECT ${target} HTTP/1.1\r\nHost: ${target}\r\n${authorization}\r\n`);
     readResponse(socket);

@@ -50,7 +50,7 @@ export function parseChallenges(header: string): Challenge[] {
 
 /** Returns the value of an `Authorization: Basic` header. */
 export function basicAuthorization(username: string, password: string): string {
-  return `Basic ${Buffer.from(`${username}:${password}`, "utf8").toString("base64")}`;
+  return `Basic ${Buffer.from(`${username}:${password}`, "utf8").toBase64()}`;
 }
 
 /** Returns the path of Docker's configuration for this process's user, which contains registry credentials. */

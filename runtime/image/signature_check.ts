@@ -147,7 +147,7 @@ async function keptSignatures(
 }
 
 function encode({ payload, payloadType, signature }: ImageSignature): string {
-  const parts = [payload, signature].map((bytes) => Buffer.from(bytes).toString("base64"));
+  const parts = [payload, signature].map((bytes) => bytes.toBase64());
   return [...parts, ...payloadType === undefined ? [] : [payloadType]].join(" ");
 }
 

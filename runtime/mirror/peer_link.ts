@@ -56,7 +56,7 @@ export function openLink(
   request: Omit<ExportRequest, "key">,
   limits: CallLimits,
 ): Promise<PeerLink> {
-  const key = randomBytes(32).toString("hex");
+  const key = randomBytes(32).toHex();
   return callPeer(peer, async (signal) => {
     checkedId(peer.id);
     const { host, port, isOneTrip = false, recent } = await peer.open({ ...request, key }, signal);

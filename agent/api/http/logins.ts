@@ -49,7 +49,7 @@ export class BrowserSessions {
     const nonce = randomBytes(NONCE_BYTES);
     const cipher = createCipheriv(CIPHER, this.#derive(key), nonce);
     const sealed = [nonce, cipher.update(token), cipher.final(), cipher.getAuthTag()];
-    const value = sealed.map((part) => part.toString("hex")).join("");
+    const value = sealed.map((part) => part.toHex()).join("");
     const nowMs = this.#nowMs();
     await this.#list.add(key, { client, expiresAtMs: nowMs + MAX_SESSION_MS }, nowMs);
     return { cookie: setCookie({ host, isSecure, value, maxAgeMs: MAX_SESSION_MS }), key };

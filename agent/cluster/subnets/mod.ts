@@ -83,7 +83,7 @@ export class Subnets {
     const { config, nodeId, own, records, log } = options;
     const subnets = new Subnets(options);
     records.own = own;
-    records.listen(() => subnets.#freeSubnets = undefined);
+    records.changes.listen(() => subnets.#freeSubnets = undefined);
     try {
       if (config.cluster.joins.length > 0 && !options.isEnforced()) await subnets.prepareJoin();
       await records.put(nodeId, own.stored);
@@ -195,7 +195,7 @@ export class Subnets {
 
   /** Calls `changed` whenever a subnet or the pool may have changed. Returns a function that removes the listener. */
   listen(changed: () => void): () => void {
-    return this.#options.records.listen(changed);
+    return this.#options.records.changes.listen(changed)[Symbol.dispose];
   }
 
   /**
@@ -240,7 +240,7 @@ export class Subnets {
     stack.defer(() => this.#changing.runExclusive(() => Promise.resolve()));
     stack.defer(() => clearTimeout(timer));
     this.#reviewSoon = () => schedule(REVIEW_DELAY_MS);
-    stack.defer(records.listen(this.#reviewSoon));
+    stack.use(records.changes.listen(this.#reviewSoon));
     stack.defer(cluster.membership.listen({
       memberEvent: (_member, what) => {
         if (what === "reaped") this.#freeForgotten(cluster.membership);

@@ -1,6 +1,7 @@
 import { isDeepStrictEqual } from "node:util";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { Mutex } from "async-mutex";
+import { Changes } from "../../../runtime/lib/changes.ts";
 import { systemRandom } from "../../../gossip/mod.ts";
 import {
   type SubnetRecord,
@@ -31,7 +32,7 @@ export class SubnetRecords {
    */
   own?: Pick<OwnSubnet, "routes" | "wideRoutes" | "virtualNetwork" | "stored">;
   readonly #records: RecordStore;
-  readonly #listeners = new Set<() => void>();
+  readonly changes: Changes = new Changes();
   readonly #assigning = new Mutex();
   readonly #random = systemRandom();
 
@@ -45,10 +46,10 @@ export class SubnetRecords {
     for (const prefix of [SUBNET_PREFIX, MEMBER_PREFIX, DENIED_PREFIX]) {
       records.listen(prefix, ({ key }) => {
         this.#load(key.slice(prefix.length));
-        this.#notify();
+        this.changes.notify();
       });
     }
-    records.listen(POOL_KEY, () => this.#notify());
+    records.listen(POOL_KEY, () => this.changes.notify());
   }
 
   /** The cluster's subnet pool and the time at which it was set; undefined if the default pool is used. */
@@ -123,16 +124,6 @@ export class SubnetRecords {
   /** Returns the subnet records that a new node needs before its first sync with a member. */
   recordsFor(nodeId: string): SignedRecord[] {
     return [SUBNET_PREFIX + nodeId, POOL_KEY].flatMap((key) => this.#records.table.get(key) ?? []);
-  }
-
-  /** Calls `changed` after each change. Returns a function that removes the listener. */
-  listen(changed: () => void): () => void {
-    this.#listeners.add(changed);
-    return () => this.#listeners.delete(changed);
-  }
-
-  #notify(): void {
-    for (const changed of this.#listeners) changed();
   }
 
   #load(nodeId: string): void {

@@ -5,7 +5,7 @@ import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 /** Length of an X25519 key, in bytes. */
 export const KEY_BYTES = 32;
 /** DER prefix of an X25519 private key (RFC 8410). */
-const PKCS8_PREFIX = Buffer.from("302e020100300506032b656e04220420", "hex");
+const PKCS8_PREFIX = Uint8Array.fromHex("302e020100300506032b656e04220420");
 
 /**
  * Derives a node's WireGuard keys (base64) from the node's identity, so that the keys need no file and rotate
@@ -20,5 +20,5 @@ export function tunnelKeys(identity: Pick<NodeIdentity, "sign">): { privateKey: 
   secret[31] = secret[31] & 127 | 64;
   const key = createPrivateKey({ key: Buffer.concat([PKCS8_PREFIX, secret]), format: "der", type: "pkcs8" });
   const publicKey = createPublicKey(key).export({ format: "der", type: "spki" }).subarray(-KEY_BYTES);
-  return { privateKey: secret.toString("base64"), publicKey: publicKey.toString("base64") };
+  return { privateKey: secret.toBase64(), publicKey: publicKey.toBase64() };
 }

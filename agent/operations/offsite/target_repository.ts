@@ -489,7 +489,7 @@ export type Ownership = Pick<Settings, "owner" | "formerOwners">;
  * in `formerOwners`, which are ordered newest first.
  */
 export function newOwnership(formerOwners: readonly string[]): Ownership {
-  return { owner: randomBytes(8).toString("hex"), formerOwners: formerOwners.slice(0, MAX_FORMER_OWNERS) };
+  return { owner: randomBytes(8).toHex(), formerOwners: formerOwners.slice(0, MAX_FORMER_OWNERS) };
 }
 
 /**

@@ -1,4 +1,5 @@
 import { isIPv4 } from "node:net";
+import { Changes } from "../../../runtime/lib/changes.ts";
 import type { Resolution } from "../dns/dns_server.ts";
 import { type NameRecords, reversedAddress } from "../dns/message.ts";
 import { isLocalName } from "../dns/public_names.ts";
@@ -31,8 +32,7 @@ export class NameResolver {
   #servers: NameTable["servers"] = [];
   #hosts = new Map<string, readonly string[]>();
   #probes: NameTable["probes"] = [];
-  /** Functions that wake the waiting queries. */
-  readonly #waiting = new Set<() => void>();
+  readonly #changes = new Changes();
 
   /** Replaces the given parts of the DNS name table, and wakes the queries that are waiting for a change. */
   set({ clients, directory, idle, isUpdating, subnets, servers, hosts, probes }: Partial<NameTable>): void {
@@ -44,7 +44,7 @@ export class NameResolver {
     if (servers) this.#servers = servers;
     if (hosts) this.#hosts = new Map(hosts);
     if (probes) this.#probes = probes;
-    for (const wake of this.#waiting) wake();
+    this.#changes.notify();
   }
 
   /**
@@ -65,9 +65,8 @@ export class NameResolver {
   async #until(isDone: () => boolean, endMs: number): Promise<void> {
     for (let isInTime = true; isInTime && !isDone();) {
       const { promise, resolve } = Promise.withResolvers<void>();
-      this.#waiting.add(resolve);
+      using _listening = this.#changes.listen(resolve);
       isInTime = await isWithin(promise, endMs - performance.now());
-      this.#waiting.delete(resolve);
     }
   }
 

@@ -1,6 +1,7 @@
 import { connectFrom, type TcpStream } from "../../../runtime/deno/connect_from.ts";
 import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { connectTcp } from "../../../runtime/lib/tcp.ts";
+import { Changes } from "../../../runtime/lib/changes.ts";
 import { type HopRefusal, Undelivered } from "../http_error.ts";
 import type { ProxyLimits } from "../limits.ts";
 import { FairPool } from "../io/fair_pool.ts";
@@ -112,7 +113,7 @@ export class LocalWorkloads {
   readonly #moved = new Map<string, string>();
   readonly #waits: FairPool;
   /** Completion checks of the pending drains, called whenever a request or connection ends or becomes long-lived. */
-  readonly #drains = new Set<() => void>();
+  readonly #drains = new Changes();
 
   constructor(private readonly options: LocalWorkloadsOptions) {
     this.#waits = new FairPool(options.limits.maxHeldRequests);
@@ -155,7 +156,7 @@ export class LocalWorkloads {
     workload.inUse--;
     if (isLasting) workload.lasting--;
     workload.endedMs = this.options.now();
-    this.#checkDrains();
+    this.#drains.notify();
   }
 
   /**
@@ -164,7 +165,7 @@ export class LocalWorkloads {
    */
   setLasting(workload: LocalWorkload, isLasting: boolean): void {
     workload.lasting += isLasting ? 1 : -1;
-    this.#checkDrains();
+    this.#drains.notify();
   }
 
   /**
@@ -176,20 +177,16 @@ export class LocalWorkloads {
     return new Promise((resolve) => {
       const end = () => {
         clearTimeout(timer);
-        this.#drains.delete(check);
+        listening[Symbol.dispose]();
         resolve();
       };
       const check = () => {
         if (workload.inUse === workload.lasting) end();
       };
       const timer = setTimeout(end, timeoutMs);
-      this.#drains.add(check);
+      const listening = this.#drains.listen(check);
       check();
     });
-  }
-
-  #checkDrains(): void {
-    for (const check of this.#drains) check();
   }
 
   /** Holds new requests for a workload until {@linkcode LocalWorkloads.release} or {@linkcode LocalWorkloads.refuse} is called. */

@@ -71,7 +71,7 @@ export class BackupRecords {
 
   /** Creates the password for the backups of a volume. Throws `precondition` if another member has created one in the meantime. */
   async createKey(volume: string): Promise<void> {
-    const key = create(BackupKeySchema, { password: randomBytes(PASSWORD_BYTES).toString("hex") });
+    const key = create(BackupKeySchema, { password: randomBytes(PASSWORD_BYTES).toHex() });
     const options = { isSecret: true, replaces: NO_VERSION };
     await this.#records.put(`${KEY_PREFIX}${volume}`, toBinary(BackupKeySchema, key), options);
   }

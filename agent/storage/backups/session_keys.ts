@@ -77,7 +77,7 @@ async function fingerprintOf(
 }
 
 function createSessionKey(masterKey: string): SessionKey {
-  const password = randomBytes(PASSWORD_BYTES).toString("hex");
+  const password = randomBytes(PASSWORD_BYTES).toHex();
   const salt = randomBytes(SALT_BYTES);
   const derived = scryptSync(password, salt, 64, SCRYPT);
   const part = (from: number, end: number): string => derived.toString("base64", from, end);
@@ -85,7 +85,7 @@ function createSessionKey(masterKey: string): SessionKey {
     encrypt: part(0, 32),
     mac: { k: part(32, 48), r: part(48, 64) },
   });
-  const file = { kdf: "scrypt", ...SCRYPT, salt: salt.toString("base64"), data: data.toString("base64") };
+  const file = { kdf: "scrypt", ...SCRYPT, salt: salt.toBase64(), data: data.toBase64() };
   const content = Buffer.from(JSON.stringify(file));
   return { password, name: sha256Hex(content), content };
 }

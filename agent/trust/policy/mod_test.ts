@@ -56,7 +56,7 @@ Deno.test("policy queries use the current policy", async () => {
   };
   assert.equal((await decision()).decision, "REFUSE");
   assert.equal((await decision()).node, "n1");
-  policies.store.onChange(changed.resolve);
+  policies.store.changes.listen(changed.resolve);
   await write(2);
   reload();
   await changed.promise;

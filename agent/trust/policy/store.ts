@@ -2,6 +2,7 @@ import { Mutex } from "async-mutex";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { decodeText } from "../../../runtime/lib/text_files/decode.ts";
+import { Changes } from "../../../runtime/lib/changes.ts";
 import { MAX_CACHED_POLICIES, MAX_POLICY_BYTES, PolicyError } from "./policy.ts";
 import type { PolicyObservation } from "./observation.ts";
 import type { ParsedPolicy, PolicyParser } from "./parse.ts";
@@ -36,7 +37,8 @@ export interface LoadedPolicy extends ParsedPolicy {
  */
 export class PolicyStore implements AsyncDisposable {
   readonly #options: PolicyStoreOptions;
-  readonly #listeners = new Set<() => void>();
+  /** Notified after each change of the cluster's policy. */
+  readonly changes: Changes = new Changes();
   readonly #named = new Map<string, { stamp: string; parsed: ParsedPolicy }>();
   #parser?: Promise<PolicyParser>;
   #current?: LoadedPolicy;
@@ -74,12 +76,6 @@ export class PolicyStore implements AsyncDisposable {
   /** Error of the latest reload of the cluster's policy; empty if it succeeded. */
   get reloadError(): string {
     return this.#reloadError;
-  }
-
-  /** Calls `listener` after each change of the cluster's policy. Returns a function that removes the listener. */
-  onChange(listener: () => void): () => void {
-    this.#listeners.add(listener);
-    return () => this.#listeners.delete(listener);
   }
 
   /** Reloads the cluster's policy. Returns false if that failed. */
@@ -157,7 +153,7 @@ export class PolicyStore implements AsyncDisposable {
     const { policy: { name, mode, id }, notes } = this.#current;
     log.info("policy reloaded", { policy: name, mode, id, changed: id !== before?.policy.id });
     for (const note of notes) log.warn("the policy may not do what was intended", { file, note });
-    if (id !== before?.policy.id) { for (const listener of this.#listeners) listener(); }
+    if (id !== before?.policy.id) this.changes.notify();
   }
 
   async #read(file: string): Promise<LoadedPolicy> {

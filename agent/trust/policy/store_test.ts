@@ -59,7 +59,7 @@ Deno.test("a policy is read at start and again when its file changes", async () 
   assert.equal(store.current?.policy.name, "first");
   assert.equal(store.current?.source, file);
   const changes: string[] = [];
-  store.onChange(() => changes.push(store.current!.policy.name));
+  store.changes.listen(() => changes.push(store.current!.policy.name));
   await test.look();
   assert.deepEqual(test.reloads(), [], "nothing has changed");
   await replace(file, text("second"));
