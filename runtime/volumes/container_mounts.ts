@@ -10,7 +10,7 @@ import type { SpecMount } from "../oci/spec.ts";
 import type { VolumeStore } from "./mod.ts";
 import { anonymousName } from "./generated_names.ts";
 import { declaredTargets, kernelDirectory, MAX_MOUNTS, targetProblem, volumePart } from "./names.ts";
-import { fnv1a } from "../lib/text.ts";
+import { compareTexts, fnv1a } from "../lib/text.ts";
 import { seedFile, seedIfEmpty, seedVolume } from "./seed.ts";
 import type { ForeignFile } from "../trees/foreign_trees.ts";
 import { applicationByLabels } from "./application_label.ts";
@@ -234,7 +234,7 @@ async function allMounts(
     target,
     isReadOnly: false,
   }));
-  const mounts = [...given, ...named ?? [], ...implicit].sort((a, b) => a.target < b.target ? -1 : 1);
+  const mounts = [...given, ...named ?? [], ...implicit].sort((a, b) => compareTexts(a.target, b.target));
   return { mounts, implicit };
 }
 

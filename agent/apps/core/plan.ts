@@ -17,7 +17,7 @@ import {
   ServiceSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { publishedText } from "../../spec/ports.ts";
-import { intervalText } from "../../../runtime/lib/text.ts";
+import { compareTexts, intervalText } from "../../../runtime/lib/text.ts";
 import { isPartial, numberOf } from "../../cluster/core/revision_key.ts";
 import { declaredCopies, declaredMinCopies } from "./copies.ts";
 import { replicaCount } from "./releases.ts";
@@ -189,7 +189,7 @@ function backupText({ everySeconds, stores, keep, keepDaily }: BackupPolicy): st
 function textOf(value: unknown): string {
   if (typeof value !== "object" || value === null) return String(value);
   if (Array.isArray(value)) return value.map(textOf).join(" ");
-  const entries = Object.entries(value).sort(([a], [b]) => a < b ? -1 : 1);
+  const entries = Object.entries(value).sort(([a], [b]) => compareTexts(a, b));
   return entries.map(([key, each]) => `${key}=${textOf(each)}`).join(" ");
 }
 

@@ -19,6 +19,7 @@ import {
   type RetentionPolicy,
 } from "../../storage/backups/retention.ts";
 import { MAX_TENANT_BACKUPS } from "./limits.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 
 /**
  * Value of restic's `--host` for all snapshots. Snapshots with another host in the same repository are
@@ -100,7 +101,7 @@ export function newestMark(snapshots: readonly Snapshot[]): Mark | undefined {
   return snapshots.filter(({ tags }) => tags.includes("mark"))
     .map((each) => ({ generation: Number(tagOf(each, "generation")), owner: tagOf(each, "owner") ?? "" }))
     .filter(({ generation }) => Number.isSafeInteger(generation))
-    .sort((a, b) => a.generation - b.generation || (a.owner < b.owner ? -1 : 1)).at(-1);
+    .sort((a, b) => a.generation - b.generation || compareTexts(a.owner, b.owner)).at(-1);
 }
 
 /**
@@ -149,7 +150,7 @@ export function backupsIn(snapshots: readonly Snapshot[]): ClusterSnapshot[] {
     withImages: new Set(snapshot.tags.flatMap((tag) => /^images=(.+)/.exec(tag)?.[1] ?? [])),
     uses: new Set(snapshot.tags.flatMap((tag) => /^uses=(.+)/.exec(tag)?.[1] ?? [])),
   })).filter(({ label, atMs }) => isLabel(label) && Number.isSafeInteger(atMs))
-    .sort((a, b) => compareLabels(a.label, b.label) || (a.id < b.id ? -1 : 1));
+    .sort((a, b) => compareLabels(a.label, b.label) || compareTexts(a.id, b.id));
 }
 
 export function isLabel(text: string): boolean {

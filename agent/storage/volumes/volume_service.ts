@@ -47,6 +47,7 @@ import { acknowledgeLoss } from "./discarded_volumes.ts";
 import type { VolumeRecords } from "./volume_records.ts";
 import { adviseNodeLost } from "../../spec/advice.ts";
 import { counted } from "../../../runtime/lib/progress.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 
 type Volumes = ServiceImpl<typeof VolumeService>;
 
@@ -264,7 +265,7 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       volume.folder = directories.get(volume.name) ?? "";
       volume.offsiteAtMs = BigInt(offsiteTimes?.get(volume.id) ?? 0);
     }
-    response.volumes.sort((a, b) => a.name < b.name || (a.name === b.name && a.node < b.node) ? -1 : 1);
+    response.volumes.sort((a, b) => compareTexts(a.name, b.name) || compareTexts(a.node, b.node));
     return response;
   };
   const find: FindVolume = async (action, request, context) => {

@@ -202,8 +202,7 @@ function byRank(a: RankedNode, b: RankedNode): number {
 }
 
 function byName(a: Candidate, b: Candidate): number {
-  if (a.name !== b.name) return a.name < b.name ? -1 : 1;
-  return compareTexts(a.id, b.id);
+  return compareTexts(a.name, b.name) || compareTexts(a.id, b.id);
 }
 
 function mebibytes(bytes: number): number {

@@ -1,6 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import { type Usage, UsageSchema } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
 import { emptyHours, type Figure, FIGURES, HOUR_MS, type UsageBody } from "./record.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 
 const KIB_PER_GIB = 1 << 20;
 
@@ -51,7 +52,7 @@ export class UsageTotals {
   list(): Usage[] {
     return [...this.#totals.values()]
       .filter((total) => total.volumeKibHours > 0 || FIGURES.some((figure) => total[figure] > 0))
-      .sort((a, b) => a.name === b.name ? a.ownedSinceMs - b.ownedSinceMs : a.name < b.name ? -1 : 1)
+      .sort((a, b) => compareTexts(a.name, b.name) || a.ownedSinceMs - b.ownedSinceMs)
       .map((total) =>
         create(UsageSchema, {
           name: total.name,

@@ -4,6 +4,7 @@ import {
   type Unconfirmed,
 } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -27,7 +28,7 @@ export async function members(
   const wanted = answer.members.filter((member) =>
     options.status === undefined || member.status === options.status
   );
-  wanted.sort((a, b) => a.name < b.name ? -1 : 1);
+  wanted.sort((a, b) => compareTexts(a.name, b.name));
   if (options.json) {
     await io.out(`${JSON.stringify(wanted.map(memberJson), null, 2)}\n`);
     return;
@@ -94,7 +95,7 @@ function tunnelText({ tunnel }: Member): string {
 }
 
 function tagsText({ tags }: Member): string {
-  return Object.entries(tags).sort(([a], [b]) => a < b ? -1 : 1).map(([key, value]) => `${key}=${value}`)
+  return Object.entries(tags).sort(([a], [b]) => compareTexts(a, b)).map(([key, value]) => `${key}=${value}`)
     .join(",");
 }
 

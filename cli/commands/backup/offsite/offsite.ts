@@ -10,7 +10,7 @@ import {
   type RecoverOutcome,
   type RecoverRequestSchema,
 } from "../../../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { intervalText } from "../../../../runtime/lib/text.ts";
+import { compareTexts, intervalText } from "../../../../runtime/lib/text.ts";
 import { normalizePem } from "../../../../runtime/lib/text_files/credentials.ts";
 import { decodeText, NUL_REASON } from "../../../../runtime/lib/text_files/decode.ts";
 import { forEachEntry } from "../../../../runtime/lib/text_files/entries.ts";
@@ -213,7 +213,7 @@ export async function recover(url: string, options: RecoverOptions, io: Io): Pro
   const missingImages = outcome.missingImages.map(({ $typeName: _, ...image }) => image);
   const at = formatTime(outcome.atMs);
   const volumes = Object.entries(outcome.volumesAtMs).map(([name, atMs]) => ({ name, at: formatTime(atMs) }))
-    .sort((a, b) => a.name < b.name ? -1 : 1);
+    .sort((a, b) => compareTexts(a.name, b.name));
   const result = { at, volumes, running, urls, warnings, problems, missingImages, needsDecision };
   await io.out(
     options.json ? `${JSON.stringify(result, null, 2)}\n` : formatLines([
