@@ -12,8 +12,8 @@ function printer(modules: readonly string[]) {
     const INDEXES = ["proto", "dependencies", "field", "method", "value"];
     const brief = (key, value) => INDEXES.includes(key) ? undefined : LINKS.includes(key) ? value?.toString() : value;
     const files = [${
-    modules.map((_, at) => `m${at}`)
-  }].flatMap(Object.values).filter(({ kind }) => kind === "file");
+      modules.map((_, at) => `m${at}`)
+    }].flatMap(Object.values).filter(({ kind }) => kind === "file");
     console.log(JSON.stringify(files, brief, 1));`;
 }
 

@@ -21,10 +21,10 @@ Deno.test("rule 8: the calls of each token are limited in rate and number", () =
       .filter((refusal) => refusal === undefined).length;
   assert.deepEqual([admitted("ann", false), admitted("bob", true)], [MAX_CALL_BURST, MAX_RECORDED_BURST]);
   nowMs += 3_000;
-  assert.deepEqual([admitted("ann", false), admitted("bob", true, 10)], [
-    3 * MAX_CALL_RATE,
-    3 * MAX_RECORDED_RATE,
-  ]);
+  assert.deepEqual(
+    [admitted("ann", false), admitted("bob", true, 10)],
+    [3 * MAX_CALL_RATE, 3 * MAX_RECORDED_RATE],
+  );
   assert.equal(admitted("bob", false, 10), 10, "it can still read");
   assert.equal(admitted(LOCAL.name, true), TRIES);
   nowMs += 86_400_000;

@@ -241,10 +241,12 @@ Deno.test("rule 8: a connection without a request or TLS handshake times out", a
   const files = await writeCertificate(dir, "api");
   const address = { host: "127.0.0.1", port: 0 };
   for (
-    const [certificate, http2] of [[undefined, true], [undefined, false], [files, true], [
-      files,
-      false,
-    ]] as const
+    const [certificate, http2] of [
+      [undefined, true],
+      [undefined, false],
+      [files, true],
+      [files, false],
+    ] as const
   ) {
     const options = { address, tls: certificate, http2, handler: echo, log: silentLog, headTimeoutMs: 100 };
     await using listener = await listenApi(options);

@@ -66,11 +66,10 @@ Deno.test("rule 8: queries beyond the limit are dropped and counted", async () =
   });
   for (let n = 0; n < MAX_QUERIES_IN_WORK + 3; n++) answers.handle(query(SPAWN));
   await turns();
-  assert.deepEqual([started.length, answers.inWork, answers.dropped], [
-    MAX_QUERIES_IN_WORK,
-    MAX_QUERIES_IN_WORK,
-    3,
-  ]);
+  assert.deepEqual(
+    [started.length, answers.inWork, answers.dropped],
+    [MAX_QUERIES_IN_WORK, MAX_QUERIES_IN_WORK, 3],
+  );
   started[0](create(VmSpawnResponseSchema, { id: "a" }));
   await turns();
   assert.deepEqual([answered, answers.inWork], [[ClusterEvent.SPAWN], MAX_QUERIES_IN_WORK - 1]);

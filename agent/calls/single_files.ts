@@ -43,10 +43,10 @@ export class SingleFiles {
     const { path, signal, by } = call;
     const { id, nodeId } = view.locate(call.id);
     if (nodeId === undefined) return yield* this.#getHere({ ...call, id });
-    const parts = network.client(SingleFileService, nodeId).get({ id, path }, {
-      signal,
-      headers: onBehalfOf(by),
-    });
+    const parts = network.client(SingleFileService, nodeId).get(
+      { id, path },
+      { signal, headers: onBehalfOf(by) },
+    );
     for await (const { size, data } of parts) {
       yield { sizeBytes: Number(size), data: data as Uint8Array<ArrayBuffer> };
     }

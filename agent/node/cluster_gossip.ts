@@ -126,10 +126,11 @@ async function forwardWorkloadEvents(
   try {
     for await (const { name, ...event } of manager.watch(signal)) {
       const value = { ...event, atMs: BigInt(event.atMs) };
-      events.emit(membership.self.name, { case: "workload", value }, {
-        name,
-        isShared: NOT_IN_STATES.has(event.type),
-      });
+      events.emit(
+        membership.self.name,
+        { case: "workload", value },
+        { name, isShared: NOT_IN_STATES.has(event.type) },
+      );
     }
   } catch (error) {
     if (!signal.aborted) log.error("cannot follow this node's events", { error: String(error) });

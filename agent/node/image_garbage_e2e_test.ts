@@ -54,8 +54,9 @@ Deno.test("a nearly full node keeps only images of workloads, schedules, rollbac
       requiredImages(
         fake<Parameters<typeof requiredImages>[0]>({
           core: {
-            list:
-              () => [{ workload: { sourceRequest: request("any", build("elsewhere:1").manifest.digest) } }],
+            list: () => [{
+              workload: { sourceRequest: request("any", build("elsewhere:1").manifest.digest) },
+            }],
           },
           schedules: { list: () => [{ request: request(scheduled) }] },
           apps: {

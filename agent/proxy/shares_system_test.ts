@@ -191,10 +191,12 @@ Deno.test("rule 8: a client that fills the pool of HTTP/2 streams keeps nobody o
 
 Deno.test("rule 8: responses that an HTTP/2 client does not accept count as its streams", async () => {
   await using nodes = await scene({ a: { maxOpenStreams: POOL } });
-  const head = encodeFields([[":method", "GET"], [":scheme", "http"], [":path", "/"], [
-    ":authority",
-    "shop",
-  ]]);
+  const head = encodeFields([
+    [":method", "GET"],
+    [":scheme", "http"],
+    [":path", "/"],
+    [":authority", "shop"],
+  ]);
   const client = await nodes.open(
     nodes.port,
     joinBytes([PREFACE, encodeSettings([[Setting.InitialWindowSize, 0]])]),

@@ -464,11 +464,10 @@ Deno.test("an empty spawn request gets the defaults", () => {
 Deno.test("without default limits, a workload may use idle CPUs and half of the memory", () => {
   const node = { memoryBytes: 8 * 2 ** 30 };
   const free = parse({ exceedsDefaults: true });
-  assert.deepEqual([free.memoryBytes, free.usesIdleCpus, memoryLimit(free, node)], [
-    2 ** 26,
-    true,
-    4 * 2 ** 30,
-  ]);
+  assert.deepEqual(
+    [free.memoryBytes, free.usesIdleCpus, memoryLimit(free, node)],
+    [2 ** 26, true, 4 * 2 ** 30],
+  );
   assert.equal(memoryLimit(free, { memoryBytes: 2 ** 26 }), 2 ** 26);
   for (const mib of [64, 1024]) {
     const reserved = parse({ exceedsDefaults: true, memoryReservationBytes: BigInt(mib * 2 ** 20) });

@@ -12,10 +12,10 @@ function guardOf(reserve = 5) {
     },
     /** Measures workloads with these sizes; the measurement of those with null does not end yet. Returns those to stop. */
     judge(nowMs: number, free: number, uses: Record<string, number | null>): string[] {
-      guard.observe({ free, total: 100 }, {
-        nowMs,
-        workloads: new Map(Object.keys(uses).map((id) => [id, true])),
-      });
+      guard.observe(
+        { free, total: 100 },
+        { nowMs, workloads: new Map(Object.keys(uses).map((id) => [id, true])) },
+      );
       for (const [id, used] of Object.entries(uses)) {
         if (!measuring.delete(id)) guard.begin(id);
         if (used === null) measuring.add(id);

@@ -14,11 +14,10 @@ Deno.test("an out-of-memory kill is reported with its cause", async () => {
     clock.advance(1_000);
     await settle();
     const { status, reason, exitReason } = workloadState(workload, "");
-    assert.deepEqual({ status, reason, exitReason }, {
-      status: "running",
-      reason: `restarted: ${text}`,
-      exitReason: text,
-    });
+    assert.deepEqual(
+      { status, reason, exitReason },
+      { status: "running", reason: `restarted: ${text}`, exitReason: text },
+    );
     engine.exit(workload.id, 137);
     await settle();
     assert.equal(workloadState(workload, "").exitReason, "", "this time something else killed it");

@@ -60,10 +60,13 @@ Deno.test("an API beyond loopback is reached by TLS without any set-up", async (
       const { code, err } = await runCli(["node", "leave", "--api", api], {
         env: { HYPERCORE_TOKEN: token },
       });
-      assert.deepEqual([code, err], [
-        1,
-        'hypercore: Cannot handle the request: it needs the role "admin", and "ann" has the role "read"\n',
-      ]);
+      assert.deepEqual(
+        [code, err],
+        [
+          1,
+          'hypercore: Cannot handle the request: it needs the role "admin", and "ann" has the role "read"\n',
+        ],
+      );
     }
     const listed = await runCli(["token", "list", "--api", address], { env });
     assert.match(listed.out, /^ann +read( +-){6} +\S+Z +local +-$/m);

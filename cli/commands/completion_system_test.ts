@@ -10,12 +10,10 @@ import { installedFiles } from "./install/layout.ts";
 async function proposals(lines: readonly string[], found: Record<string, string>): Promise<string[]> {
   const { out } = await runCli(["completion", "bash"]);
   const names = Object.entries(found).map(([kind, text]) => `    ${kind}) echo "${text}" ;;`);
-  const calls = lines.map((line) =>
-    `COMP_LINE='${line}' COMP_POINT=${line.length}
+  const calls = lines.map((line) => `COMP_LINE='${line}' COMP_POINT=${line.length}
 IFS=' ' read -ra COMP_WORDS <<<"$(sed 's/:/ : /g' <<<"$COMP_LINE")"
 [[ $COMP_LINE != *' ' ]] || COMP_WORDS+=('')
-COMP_CWORD=$((\${#COMP_WORDS[@]} - 1)); _hypercore; echo "\${COMPREPLY[@]}"`
-  );
+COMP_CWORD=$((\${#COMP_WORDS[@]} - 1)); _hypercore; echo "\${COMPREPLY[@]}"`);
   const script = `hypercore() {\n  case $2 in\n${names.join("\n")}\n  esac\n}\n${out}\n${calls.join("\n")}`;
   const { stdout, stderr, success } = await new Deno.Command("bash", { args: ["-c", script], cwd: "/" })
     .output();

@@ -69,11 +69,10 @@ Deno.test("loopback is 127/8, ::1 and localhost", () => {
 Deno.test("ports are pairs without duplicates", () => {
   const target = (containerPort: number, isHttp2 = false) => ({ containerPort, isHttp2 });
   assert.deepEqual([...parsePorts("443:8080,80")], [[443, target(8080)], [80, target(80)]]);
-  assert.deepEqual([...parsePorts("81:1/h2c,82/h2c", new Map([[80, target(2)]]))], [
-    [80, target(2)],
-    [81, target(1, true)],
-    [82, target(82, true)],
-  ]);
+  assert.deepEqual(
+    [...parsePorts("81:1/h2c,82/h2c", new Map([[80, target(2)]]))],
+    [[80, target(2)], [81, target(1, true)], [82, target(82, true)]],
+  );
   assert.throws(() => parsePorts("443:8080,443:80"), /443 is listed twice/);
   for (
     const text of [

@@ -58,13 +58,15 @@ Deno.test("integers are read from every encoding of both msgpack dialects", () =
 
 Deno.test("strings and bytes are read from raw, str8, bin and integer arrays", () => {
   for (
-    const head of [[0xa2], [0xd9, 2], [0xc4, 2], [0xda, 0, 2], [0xc5, 0, 2], [0xdb, 0, 0, 0, 2], [
-      0xc6,
-      0,
-      0,
-      0,
-      2,
-    ]]
+    const head of [
+      [0xa2],
+      [0xd9, 2],
+      [0xc4, 2],
+      [0xda, 0, 2],
+      [0xc5, 0, 2],
+      [0xdb, 0, 0, 0, 2],
+      [0xc6, 0, 0, 0, 2],
+    ]
   ) {
     const bytes = new Uint8Array([...head, 0x68, 0x69]);
     assert.equal(new MsgpackReader().reset(bytes).string(), "hi");

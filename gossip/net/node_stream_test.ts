@@ -108,10 +108,10 @@ Deno.test("members join over a TCP port that they share with a TLS listener", as
   const a = await member("a");
   const b = await member("b");
   assert.equal(await b.join([`${HOST}:${a.local.port}`]), 1);
-  assert.deepEqual(b.members().map(({ name, status }) => [name, status]).sort(), [["a", "alive"], [
-    "b",
-    "alive",
-  ]]);
+  assert.deepEqual(b.members().map(({ name, status }) => [name, status]).sort(), [
+    ["a", "alive"],
+    ["b", "alive"],
+  ]);
   const handshake = await Deno.connect({ hostname: HOST, port: a.local.port });
   await handshake.write(new Uint8Array([HANDSHAKE, 3, 1]));
   assert.equal(await tls.promise, HANDSHAKE);

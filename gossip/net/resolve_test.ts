@@ -72,10 +72,11 @@ const table: Resolver = {
   },
   service(name) {
     if (name !== "_serf._tcp.test") return Promise.reject(new Error("no such service"));
-    return Promise.resolve([{ host: "gone.test", port: 1 }, { host: "one.test", port: 77 }, {
-      host: "10.9.9.9",
-      port: 78,
-    }]);
+    return Promise.resolve([
+      { host: "gone.test", port: 1 },
+      { host: "one.test", port: 77 },
+      { host: "10.9.9.9", port: 78 },
+    ]);
   },
 };
 

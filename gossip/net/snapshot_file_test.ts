@@ -46,9 +46,10 @@ Deno.test("a snapshot file survives restarts with mode 0600", async () => {
     await second.file.leave();
     await second.file[Symbol.asyncDispose]();
     assert.equal((await SnapshotFile.read(path, {})).replay.alive.size, 0);
-    assert.deepEqual([...(await SnapshotFile.read(path, { rejoinAfterLeave: true })).replay.alive.keys()], [
-      "a",
-    ]);
+    assert.deepEqual(
+      [...(await SnapshotFile.read(path, { rejoinAfterLeave: true })).replay.alive.keys()],
+      ["a"],
+    );
   });
 });
 

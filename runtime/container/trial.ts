@@ -36,10 +36,10 @@ export async function runTrial(engine: EngineContext, signal: AbortSignal): Prom
   try {
     await createEmptyLayer(context, { chainId, leaseId });
     await new Creation(context, SPEC, { signal }).run();
-    const { exitStatus } = await client.tasks.wait({ containerId: TRIAL_ID }, {
-      signal,
-      timeoutMs: NO_TIMEOUT,
-    });
+    const { exitStatus } = await client.tasks.wait(
+      { containerId: TRIAL_ID },
+      { signal, timeoutMs: NO_TIMEOUT },
+    );
     if (exitStatus !== 0) {
       throw new RuntimeError("failed", `the test container exited with code ${exitStatus}`);
     }

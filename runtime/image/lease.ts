@@ -56,8 +56,8 @@ export async function leaseSnapshot(
   snapshot: { snapshotter: string; key: string },
   options: { leaseId: string; signal?: AbortSignal },
 ): Promise<void> {
-  await client.leases.addResource({
-    id: options.leaseId,
-    resource: { id: snapshot.key, type: `snapshots/${snapshot.snapshotter}` },
-  }, { signal: options.signal });
+  await client.leases.addResource(
+    { id: options.leaseId, resource: { id: snapshot.key, type: `snapshots/${snapshot.snapshotter}` } },
+    { signal: options.signal },
+  );
 }

@@ -293,9 +293,10 @@ class Load {
   async #layerType(digest: string): Promise<string> {
     const reading = new AbortController();
     try {
-      const first = this.context.client.content.read({ digest, offset: 0n, size: 4n }, {
-        signal: reading.signal,
-      });
+      const first = this.context.client.content.read(
+        { digest, offset: 0n, size: 4n },
+        { signal: reading.signal },
+      );
       for await (const { data } of first) {
         if (data[0] === 0x1f && data[1] === 0x8b) return "application/vnd.oci.image.layer.v1.tar+gzip";
         if (data[0] === 0x28 && data[1] === 0xb5) return "application/vnd.oci.image.layer.v1.tar+zstd";

@@ -113,9 +113,11 @@ Deno.test("an index yields this platform's image, several images are all loaded"
   const second = fresh();
   const loaded = await bench.store.load(
     pieces(
-      ociLayoutTar([{ image: index, name: NAME }, { image: second, name: "test/second" }, {
-        image: fresh(),
-      }]),
+      ociLayoutTar([
+        { image: index, name: NAME },
+        { image: second, name: "test/second" },
+        { image: fresh() },
+      ]),
     ),
   );
   assert.deepEqual(loaded.map(({ name, digest, platform }) => [name, digest, platform]), [

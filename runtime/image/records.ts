@@ -91,13 +91,16 @@ export async function registerImage(
   const { client, snapshotter, leaseId, wait, signal } = context;
   const { parsed } = image.manifest;
   const chainId = chainIds(image.config.diffIds).at(-1)!;
-  await client.content.update({
-    info: {
-      digest: parsed.config.digest,
-      labels: { [`containerd.io/gc.ref.snapshot.${snapshotter}`]: chainId },
+  await client.content.update(
+    {
+      info: {
+        digest: parsed.config.digest,
+        labels: { [`containerd.io/gc.ref.snapshot.${snapshotter}`]: chainId },
+      },
+      updateMask: { paths: [`labels.containerd.io/gc.ref.snapshot.${snapshotter}`] },
     },
-    updateMask: { paths: [`labels.containerd.io/gc.ref.snapshot.${snapshotter}`] },
-  }, { signal });
+    { signal },
+  );
   const store = (document: Document, labels: Record<string, string>) =>
     ingest({
       client,

@@ -17,8 +17,8 @@ async function fetchManifest(
   const code = `
     import { RegistryClient } from ${JSON.stringify(import.meta.resolve("./registry.ts"))};
     import { trustMachineAuthorities } from ${
-    JSON.stringify(import.meta.resolve("../deno/machine_authorities.ts"))
-  };
+      JSON.stringify(import.meta.resolve("../deno/machine_authorities.ts"))
+    };
     import { parseReference } from ${JSON.stringify(import.meta.resolve("./reference.ts"))};
     trustMachineAuthorities();
     using client = new RegistryClient({

@@ -112,10 +112,10 @@ async function unpackLocked(
   try {
     await withFiles(context, layer, async ({ key, dir }) => {
       const labels = await settle(dir, signal);
-      await client.snapshots.commit({ snapshotter, name: layer.chainId, key, labels }, {
-        signal,
-        ...inLease(leaseId),
-      });
+      await client.snapshots.commit(
+        { snapshotter, name: layer.chainId, key, labels },
+        { signal, ...inLease(leaseId) },
+      );
     });
   } catch (error) {
     const lacksSpace = isDiskFull(error) || error instanceof RuntimeError && error.code === "exhausted";
@@ -194,14 +194,17 @@ async function withFiles(
   try {
     const dir = await layerDirectory(mounts);
     await context.space.watch(async (signal) => {
-      const { applied } = await client.diff.apply({
-        diff: {
-          mediaType: appliedType(layer.descriptor.mediaType),
-          digest: layer.descriptor.digest,
-          size: BigInt(layer.descriptor.size),
+      const { applied } = await client.diff.apply(
+        {
+          diff: {
+            mediaType: appliedType(layer.descriptor.mediaType),
+            digest: layer.descriptor.digest,
+            size: BigInt(layer.descriptor.size),
+          },
+          mounts,
         },
-        mounts,
-      }, { signal, timeoutMs: NO_TIMEOUT, ...inLease(leaseId) });
+        { signal, timeoutMs: NO_TIMEOUT, ...inLease(leaseId) },
+      );
       if (applied?.digest !== layer.diffId) {
         const reason = `its digest is ${applied?.digest}, but the image expects ${layer.diffId}`;
         throw cannot(`unpack layer "${layer.descriptor.digest}"`, "failed", reason);

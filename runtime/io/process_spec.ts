@@ -92,10 +92,10 @@ export async function resolveContainerUser(
   const { user, layerFiles, rootOf, signal } = options;
   const { container } = await client.containers.get({ id: containerId }, { signal });
   if (!container) throw cannot(`find user "${user}"`, "not-found", `no container "${containerId}"`);
-  const { mounts } = await client.snapshots.mounts({
-    snapshotter: container.snapshotter,
-    key: container.snapshotKey,
-  }, { signal });
+  const { mounts } = await client.snapshots.mounts(
+    { snapshotter: container.snapshotter, key: container.snapshotKey },
+    { signal },
+  );
   const groups = options.groupsOf?.(container) ?? [];
   const files = await readUserFiles(rootOf?.(mounts) ?? mounts, {
     isNeeded: [user, ...groups].some(needsUserFiles),

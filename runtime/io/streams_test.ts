@@ -141,13 +141,17 @@ Deno.test("an exec inherits the container's spec except for its options", () => 
     noNewPrivileges: true,
   };
   assert.deepEqual(execProcessSpec(base, { args: ["ls"] }), { ...base, terminal: false, args: ["ls"] });
-  const spec = execProcessSpec(base, {
-    args: ["ls"],
-    tty: true,
-    window: { columns: 80, rows: 24 },
-    env: ["A=2", "B="],
-    workingDirectory: "/tmp",
-  }, { uid: 1, gid: 2, groups: [3] });
+  const spec = execProcessSpec(
+    base,
+    {
+      args: ["ls"],
+      tty: true,
+      window: { columns: 80, rows: 24 },
+      env: ["A=2", "B="],
+      workingDirectory: "/tmp",
+    },
+    { uid: 1, gid: 2, groups: [3] },
+  );
   assert.deepEqual(spec, {
     args: ["ls"],
     env: ["TERM=xterm", "PATH=/bin", "A=2", "B="],

@@ -21,17 +21,20 @@ export function inLargeChunks(
 ): ReadableStream<Uint8Array<ArrayBuffer>> {
   const reader = source.getReader({ mode: "byob" });
   let spare: ArrayBuffer | undefined;
-  return new ReadableStream({
-    async pull(controller) {
-      const buffer = new Uint8Array(spare ?? new ArrayBuffer(CHUNK_BYTES));
-      const { value, done } = await reader.read(buffer, { min: fills ? CHUNK_BYTES : 1 });
-      if (value?.length) {
-        // Copy a small chunk, so that it does not keep a large buffer in memory.
-        spare = value.length < CHUNK_BYTES / 2 ? value.buffer : undefined;
-        controller.enqueue(spare === undefined ? value : value.slice());
-      }
-      if (done) controller.close();
+  return new ReadableStream(
+    {
+      async pull(controller) {
+        const buffer = new Uint8Array(spare ?? new ArrayBuffer(CHUNK_BYTES));
+        const { value, done } = await reader.read(buffer, { min: fills ? CHUNK_BYTES : 1 });
+        if (value?.length) {
+          // Copy a small chunk, so that it does not keep a large buffer in memory.
+          spare = value.length < CHUNK_BYTES / 2 ? value.buffer : undefined;
+          controller.enqueue(spare === undefined ? value : value.slice());
+        }
+        if (done) controller.close();
+      },
+      cancel: (reason) => reader.cancel(reason),
     },
-    cancel: (reason) => reader.cancel(reason),
-  }, { highWaterMark: 0 });
+    { highWaterMark: 0 },
+  );
 }

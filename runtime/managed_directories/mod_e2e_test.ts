@@ -70,10 +70,10 @@ Deno.test("a managed directory is live or fails, and the old directory leaves th
   // As after a boot.
   mounts.unblock(cover);
   assert.match(await shell('busybox touch "$1/new"', path), /not permitted/);
-  assert.deepEqual([
-    await blockManagedDirectories(store.dataDir),
-    await blockManagedDirectories(store.dataDir),
-  ], [[], []]);
+  assert.deepEqual(
+    [await blockManagedDirectories(store.dataDir), await blockManagedDirectories(store.dataDir)],
+    [[], []],
+  );
   assert.match(await photo(), FAILS);
 });
 
@@ -161,10 +161,10 @@ Deno.test("a managed directory ends with the live files, the old directory or no
     await site.end(remains);
     assert.match(await site.photo(), expected);
     assert.equal(await shell('find "$1/site 1" -perm -u+s -o -type c', site.dir), "");
-    assert.deepEqual([await site.store.list(), mountsOfManagedDirectory(site.cover).failing], [
-      [],
-      undefined,
-    ]);
+    assert.deepEqual(
+      [await site.store.list(), mountsOfManagedDirectory(site.cover).failing],
+      [[], undefined],
+    );
   }
 });
 

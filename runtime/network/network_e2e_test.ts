@@ -383,12 +383,10 @@ Deno.test("a full subnet leaves nothing behind, and a further one works like the
   let claims = 0;
   networks.attachments.claimSubnet = () => (claims++, Promise.resolve(further));
   const [a, b] = await Promise.all(["a", "b"].map((name) => networks.attachments.attach(site.id(name))));
-  assert.deepEqual([claims, a.gateway, ...[a.address, b.address].sort()], [
-    1,
-    old.gateway,
-    "10.48.3.18",
-    "10.48.3.19",
-  ]);
+  assert.deepEqual(
+    [claims, a.gateway, ...[a.address, b.address].sort()],
+    [1, old.gateway, "10.48.3.18", "10.48.3.19"],
+  );
   await using _member = await serve(old.netnsPath);
   await assertCutOff(heir.netnsPath, { host: old.address, what: "with the address of a former member" });
   const members = [old.address, a.address], targets = [{ address: "10.127.0.5", container: old.address }];

@@ -129,8 +129,8 @@ export function ruleset(options: RulesetOptions): string {
 delete table ${table}
 table ${table} {
 ${setBlocks(containers, access)}${chainBlocks(containers)}${
-    connectionLimitBlocks(containers)
-  }${QUERY_LIMIT_BLOCKS}  chain metadata {
+  connectionLimitBlocks(containers)
+}${QUERY_LIMIT_BLOCKS}  chain metadata {
     meta l4proto { tcp, udp } th dport 53 return
     drop
   }
@@ -146,8 +146,11 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
     goto rejected
   }
 ${
-    internetOnlyChain({ toDns, toWorkloads: [`ip daddr ${own}`, `ip daddr ${virtualNetwork}`] })
-  }  chain by_policy {
+  internetOnlyChain({
+    toDns,
+    toWorkloads: [`ip daddr ${own}`, `ip daddr ${virtualNetwork}`],
+  })
+}  chain by_policy {
     ip saddr vmap @egress
     ip6 saddr vmap @egress6
     accept

@@ -205,12 +205,10 @@ Deno.test("workloads of two nodes connect through the tunnel", async (t) => {
   const end = `${TUNNEL_INTERFACE} mtu 1420`;
   await near.host.run("sh", "-c", `ip link add ${end} type veth peer name ${end} netns ${far.host.name}`);
   for (
-    const [{ host }, own, other, cidr] of [[near, here, there, FAR_SUBNET], [
-      far,
-      there,
-      here,
-      SUBNET,
-    ]] as const
+    const [{ host }, own, other, cidr] of [
+      [near, here, there, FAR_SUBNET],
+      [far, there, here, SUBNET],
+    ] as const
   ) {
     await own.host.ensureHost();
     const route =

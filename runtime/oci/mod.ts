@@ -128,23 +128,30 @@ export class HostSpecBuilder {
     const security = container.hasHostUsers
       ? withinBoundingSet(container.security, Deno.readTextFileSync("/proc/self/status"))
       : container.security;
-    const spec = buildSpec(image, { ...container, security }, {
-      hostFiles: hostFilePaths(dir),
-      architecture: this.#checkArchitecture(),
-      cgroup: await this.#cgroup(container.id),
-      containerdNamespace: this.#containerdNamespace,
-      user,
-      netnsPath,
-      maxOpenFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
-      pidsShare: pidsShare(),
-      // The lowest `oom_score_adj` that a container may request. Setting a negative value needs a privilege,
-      // so the limit is derived from the agent's own value, which this machine evidently permits.
-      minOomScoreAdj: Math.min(0, Number(Deno.readTextFileSync("/proc/self/oom_score_adj")) + OOM_SCORE_ADJ),
-      disks: container.diskBytesPerSecond === undefined ? undefined : await disksOf(input.mounts),
-      appArmorProfile: await this.#appArmor.profile(container.security?.appArmor),
-      kernel: Deno.osRelease(),
-      initProgram: container.process?.hasInit ? await findInitProgram() : undefined,
-    });
+    const spec = buildSpec(
+      image,
+      { ...container, security },
+      {
+        hostFiles: hostFilePaths(dir),
+        architecture: this.#checkArchitecture(),
+        cgroup: await this.#cgroup(container.id),
+        containerdNamespace: this.#containerdNamespace,
+        user,
+        netnsPath,
+        maxOpenFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
+        pidsShare: pidsShare(),
+        // The lowest `oom_score_adj` that a container may request. Setting a negative value needs a privilege,
+        // so the limit is derived from the agent's own value, which this machine evidently permits.
+        minOomScoreAdj: Math.min(
+          0,
+          Number(Deno.readTextFileSync("/proc/self/oom_score_adj")) + OOM_SCORE_ADJ,
+        ),
+        disks: container.diskBytesPerSecond === undefined ? undefined : await disksOf(input.mounts),
+        appArmorProfile: await this.#appArmor.profile(container.security?.appArmor),
+        kernel: Deno.osRelease(),
+        initProgram: container.process?.hasInit ? await findInitProgram() : undefined,
+      },
+    );
     const { hostname, dns, dnsSearch, extraHosts, networkMode, networkRules } = container;
     const { address, gateway, firstHostId } = input;
     await this.#writeHostFiles({

@@ -27,7 +27,10 @@ Deno.test("the rules against setuid files allow no call that the filter forbids"
   const syscalls = [{ names: ["read", "fchmod"], action: "SCMP_ACT_ALLOW" }];
   const allowed = withoutSetuid({ ...filterWith(), syscalls })!.syscalls
     .filter(({ action }) => action === "SCMP_ACT_ALLOW");
-  assert.deepEqual(allowed.map(({ names, args }) => [names, args?.length]), [[["read"], undefined], [[
-    "fchmod",
-  ], 1]]);
+  assert.deepEqual(allowed.map(({ names, args }) => [names, args?.length]), [
+    [["read"], undefined],
+    [[
+      "fchmod",
+    ], 1],
+  ]);
 });

@@ -271,12 +271,10 @@ const CONTRACT: Readonly<Record<string, (under: EngineUnderTest) => Promise<void
     const before = await engine.metrics(a);
     await under.crash(a);
     const ended = await engine.metrics(a);
-    assert.deepEqual([ended.pid, ended.isLast, ended.exitCode, ended.ageMs], [
-      before.pid,
-      true,
-      137,
-      undefined,
-    ]);
+    assert.deepEqual(
+      [ended.pid, ended.isLast, ended.exitCode, ended.ageMs],
+      [before.pid, true, 137, undefined],
+    );
     assert.ok(ended.cpuUs >= before.cpuUs);
     const { pid } = await engine.restart(a);
     const again = await engine.metrics(a);

@@ -38,10 +38,12 @@ Deno.test("the check of a node's paths", async (t) => {
 
   await t.step("follows links into an allowed directory, but none out of it", async () => {
     for (
-      const [link, target] of [["way", "open"], ["open/link", "../read"], ["read/link", "../open"], [
-        "loop",
-        "loop",
-      ]]
+      const [link, target] of [
+        ["way", "open"],
+        ["open/link", "../read"],
+        ["read/link", "../open"],
+        ["loop", "loop"],
+      ]
     ) {
       await Deno.symlink(target, `${dir}/${link}`);
     }

@@ -27,9 +27,10 @@ async function shell(bench: EngineBench, id: string, script: string): Promise<st
 Deno.test("a container's secret files are read-only, only in memory, and new with each start", async () => {
   await using bench = await EngineBench.start();
   const { engine, containerd } = bench;
-  const directory = await archiveOf({ name: "./conf.d/", type: "directory", mode: 0o750 }, {
-    name: "conf.d/web",
-  });
+  const directory = await archiveOf(
+    { name: "./conf.d/", type: "directory", mode: 0o750 },
+    { name: "conf.d/web" },
+  );
   const filesWith = (text: string): RamFile[] => [
     { target: "/run/secrets/db", data: utf8.encode(text), uid: 33, gid: 34, mode: 0o400, isDirectory: false },
     { target: "/etc/site", data: directory, uid: 0, gid: 0, mode: 0o755, isDirectory: true },

@@ -7,10 +7,13 @@ const DISK = "2 1 8:17 / /srv rw - ext4 /dev/sdb1 rw";
 
 /** `own` is the device and root of what the task has at /data, which was started with /srv/data. */
 function oldSource(own: string, { node = [ROOT], isInVolume = false, mountPoint = "/data" } = {}) {
-  return oldSourceOf({ source: "/srv/data", target: "/data", mountPoint, isReadOnly: false, isInVolume }, {
-    node: parseMountTable(node.join("\n")),
-    task: parseMountTable(`9 8 ${own} /data rw - ext4 /dev/old rw`),
-  });
+  return oldSourceOf(
+    { source: "/srv/data", target: "/data", mountPoint, isReadOnly: false, isInVolume },
+    {
+      node: parseMountTable(node.join("\n")),
+      task: parseMountTable(`9 8 ${own} /data rw - ext4 /dev/old rw`),
+    },
+  );
 }
 
 Deno.test("a mount of the file that is at its source is not replaced", () => {

@@ -124,10 +124,10 @@ export class Shares {
       await Deno.mkdir(dirname(draft), { recursive: true, mode: 0o700 });
       await seedVolume(draft, { layers, layerFiles, signal, source: share.target });
       // Copy in a sandbox, because another client of the share could replace a directory with a symbolic link.
-      const copy = sandboxed({ program: "sh", args: ["-c", seedShare, "sh", draft, path, SEEDING_MARKER] }, {
-        readable: [draft],
-        writable: [path],
-      });
+      const copy = sandboxed(
+        { program: "sh", args: ["-c", seedShare, "sh", draft, path, SEEDING_MARKER] },
+        { readable: [draft], writable: [path] },
+      );
       const { code, stderr } = await runCommand({ ...copy, timeoutMs: Infinity, signal });
       if (code === 0) continue;
       const reason = `${stderr.split("\n")[0]}; to leave it empty, add the option "nocopy" to the mount`;

@@ -11,8 +11,7 @@ const ROUNDS = 8;
 const IDLE_MS = 700;
 /** Records its start and its end as the modification times of two files in the volume. */
 const STAMP = "trap ': >/data/ended; exit 0' TERM; : >/data/started; sleep 9999 & wait";
-const compose = (revision: string) =>
-  `services:
+const compose = (revision: string) => `services:
   db:
     image: ${BENCH_IMAGE}
     command: ["/bin/sh", "-c", "${STAMP}"]

@@ -141,15 +141,18 @@ function scopeOf(name: string): Scope {
     if (text !== "shop") throw new RuntimeError("not-found", "Cannot find it", { isWhole: true });
     return { workload: { id: "0123456789ab", sourceRequest: { name: text } } } as ListedInstance;
   };
-  return tokenScope({ name: "ci", role: "operate", scope: name, grants: GRANTS }, {
-    find,
-    isSchedule: (text) => text === "shop-nightly",
-    apps: fake({
-      names: new Set<string>(),
-      releases: () => [],
-      directories: { get: () => create(AppFoldersSchema) },
-    }),
-  })!;
+  return tokenScope(
+    { name: "ci", role: "operate", scope: name, grants: GRANTS },
+    {
+      find,
+      isSchedule: (text) => text === "shop-nightly",
+      apps: fake({
+        names: new Set<string>(),
+        releases: () => [],
+        directories: { get: () => create(AppFoldersSchema) },
+      }),
+    },
+  )!;
 }
 
 function limited<S extends DescMessage>(schema: S, fields: MessageInitShape<S>, scope = "shop") {
@@ -205,9 +208,11 @@ const CASES: [Fields, Fields[], RegExp][] = [
   ],
   [
     { imageRef: "hypercore.internal/shop/web" },
-    [{ imageRef: "hypercore.internal/shop-eu/web" }, { imageRef: "hypercore.internal/blog/shop" }, {
-      imageRef: "hypercore.internal/shops/web",
-    }],
+    [
+      { imageRef: "hypercore.internal/shop-eu/web" },
+      { imageRef: "hypercore.internal/blog/shop" },
+      { imageRef: "hypercore.internal/shops/web" },
+    ],
     /Cannot use image/,
   ],
   [
@@ -228,9 +233,11 @@ const CASES: [Fields, Fields[], RegExp][] = [
   ],
   [
     { secretEnv: { A: "shop_key" }, files: [{ record: "content/shop/0" }] },
-    [{ secretEnv: { A: "bank-shop" } }, { files: [{ record: "content/blog/0" }] }, {
-      files: [{ record: "shop" }],
-    }],
+    [
+      { secretEnv: { A: "bank-shop" } },
+      { files: [{ record: "content/blog/0" }] },
+      { files: [{ record: "shop" }] },
+    ],
     /a secret must/,
   ],
   [

@@ -56,11 +56,10 @@ Deno.test("up keeps the build that serves, unless its user has built a newer one
     await build(ci, 2);
     assert.equal(await up(ci), "2");
     assert.equal(await after(apps.rollback({ application }, laptop)), "1");
-    assert.deepEqual([await up(laptop), await up(ci), await deploy(ci, { imageRef: BUILT })], [
-      "1",
-      "1",
-      "1",
-    ]);
+    assert.deepEqual(
+      [await up(laptop), await up(ci), await deploy(ci, { imageRef: BUILT })],
+      ["1", "1", "1"],
+    );
   });
 
   await t.step("a new build counts only for its user", async () => {

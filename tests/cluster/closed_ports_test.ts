@@ -13,11 +13,10 @@ import { until } from "../support/until.ts";
 import { clientOf, fakeMachine, startNodes, untilRecordsAgree } from "./nodes.ts";
 
 const INTERFACES = [{ name: "eth0", address: "192.168.7.5", cidr: "192.168.7.5/24" }];
-const PUBLISH = [{ hostPort: 5432, port: 80, protocol: "tcp" }, {
-  hostPort: 5353,
-  port: 53,
-  protocol: "udp",
-}];
+const PUBLISH = [
+  { hostPort: 5432, port: 80, protocol: "tcp" },
+  { hostPort: 5353, port: 53, protocol: "udp" },
+];
 const BOTH = ["5353/udp", "5432/tcp"];
 
 Deno.test("a port that its service's node closes stays closed on all nodes", async (t) => {

@@ -77,10 +77,10 @@ Deno.test("every node has the incidents and events, also a new one after their n
     for (const node of nodes) {
       const { failure, response, impact } = await ended(node, "shop", "failed-update");
       assert.match(failure, /^The update to revision 2 failed: replica 1 of "web": .*not found/);
-      assert.deepEqual([response, impact], [
-        "The cluster rolled back to revision 1.",
-        "There was no outage.",
-      ]);
+      assert.deepEqual(
+        [response, impact],
+        ["The cluster rolled back to revision 1.", "There was no outage."],
+      );
       const { incidents } = await clientOf(node, HistoryService).listIncidents({ name: "shop" });
       assert.deepEqual(incidents.map(({ count }) => count), [1, 1]);
     }

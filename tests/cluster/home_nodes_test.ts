@@ -178,11 +178,10 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
 
   await step("without their application, the volumes stay together", async () => {
     await cli("checkout blog fourth", { node: n2 });
-    assert.deepEqual([read("fourth/data/rows"), primaries(), existsSync(`${dir}/second`)], [
-      "2",
-      "n2,n2",
-      false,
-    ]);
+    assert.deepEqual(
+      [read("fourth/data/rows"), primaries(), existsSync(`${dir}/second`)],
+      ["2", "n2,n2", false],
+    );
     await cli("up -d", { node: n2, at: "fourth" });
     assert.equal(found.at(-1), "2");
   });

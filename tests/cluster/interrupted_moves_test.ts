@@ -84,8 +84,8 @@ Deno.test("after an interrupted move, a workload starts where its mirrored volum
         (await from.parts.engine.list()).filter(({ status }) => status === "running").length === count &&
         (await to.parts.engine.list()).length === 0 &&
         core.list().filter(({ nodeName, workload }) =>
-            nodeName === from.name && workload.status === "running"
-          ).length === count,
+          nodeName === from.name && workload.status === "running"
+        ).length === count,
     );
     assert.equal(readdirSync(files()).length, rows);
   };

@@ -67,9 +67,9 @@ Deno.test("--copies stays with an application until --copies 1", async ({ step }
     const { changed, warnings } = await up([web, db], { copies: 1 });
     assert.deepEqual([changed, copiesOf("pg"), await shown()], [["update db"], 1, 0]);
     assert.match(warnings.join(), /volume blog_pg keeps its data only on .* other copies are deleted/);
-    assert.deepEqual([(await up([web, db, service("new", "new")])).changed, copiesOf("new")], [
-      ["create new"],
-      1,
-    ]);
+    assert.deepEqual(
+      [(await up([web, db, service("new", "new")])).changed, copiesOf("new")],
+      [["create new"], 1],
+    );
   });
 });

@@ -97,10 +97,11 @@ Deno.test("a pipeline needs only curl and a token with a scope", async ({ step }
     const { plan, outcome } = await ok("Deploy", request);
     assert.deepEqual([plan.changes[0].action, outcome.revision], ["create", "1"]);
     await untilRunning("web:1");
-    await ok("Update", { id: "shop/web", imageRef: "web:2" }, {
-      base: api,
-      flags: ["--http2-prior-knowledge"],
-    });
+    await ok(
+      "Update",
+      { id: "shop/web", imageRef: "web:2" },
+      { base: api, flags: ["--http2-prior-knowledge"] },
+    );
     await untilRunning("web:2");
     await ok("Scale", { ...shop, replicas: { web: 2 } }, { base: api });
     await untilRunning("web:2 web:2");
@@ -209,11 +210,10 @@ Deno.test("a pipeline needs only curl and a token with a scope", async ({ step }
     }
     const logs = await (await read({ names: ["shop"] })).text();
     const [start, first] = logs.trimEnd().split("\n").map((line) => JSON.parse(line));
-    assert.deepEqual([start.start.isGroup, first.lines.name, atob(first.lines.data)], [
-      true,
-      "shop/web.1",
-      "hello\n",
-    ]);
+    assert.deepEqual(
+      [start.start.isGroup, first.lines.name, atob(first.lines.data)],
+      [true, "shop/web.1", "hello\n"],
+    );
     const foreign = await read({ names: ["bank"] });
     assert.deepEqual([foreign.status, (await foreign.json()).code], [404, "not_found"]);
 

@@ -59,8 +59,8 @@ Deno.test("a new recovery key must be valid UTF-8, but a key that 0.5.0 has stor
   });
   await offsite.set({ target: { url } });
   await offsite.set({ target: { url, recoveryKey } });
-  assert.deepEqual([records.settings()!.target.url, (await offsite.showKey({})).recoveryKey], [
-    url,
-    recoveryKey,
-  ]);
+  assert.deepEqual(
+    [records.settings()!.target.url, (await offsite.showKey({})).recoveryKey],
+    [url, recoveryKey],
+  );
 });

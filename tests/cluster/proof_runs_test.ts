@@ -59,11 +59,10 @@ Deno.test("proofs follow a workload through moves, deploys and its removal", asy
     await ok(n1, "move", id, "--to", "n2", "--min-uptime", "1ms");
     await untilParts(id, 2);
     const { result, cpuUs, parts } = await verify(n3, "acme-meter");
-    assert.deepEqual([result, ...parts.map(({ node }) => node)], [
-      "VALID",
-      n1.identity.nodeId,
-      n2.identity.nodeId,
-    ]);
+    assert.deepEqual(
+      [result, ...parts.map(({ node }) => node)],
+      ["VALID", n1.identity.nodeId, n2.identity.nodeId],
+    );
     assert(parts[0].cpuUs >= 900_000);
     assert.equal(cpuUs, parts[0].cpuUs + parts[1].cpuUs);
   });
@@ -124,10 +123,10 @@ Deno.test("proofs follow a workload through moves, deploys and its removal", asy
   await t.step("a lost log and a silent node are named, also in the export", async () => {
     await Deno.remove(`${n1.dataDir}/${PROOFS_DIR}/${id}.jsonl`);
     const lost = await verify(n3, id);
-    assert.deepEqual([lost.result, lost.reason], [
-      "INCOMPLETE",
-      `workload ${id}: the proofs of run 1 are missing`,
-    ]);
+    assert.deepEqual(
+      [lost.result, lost.reason],
+      ["INCOMPLETE", `workload ${id}: the proofs of run 1 are missing`],
+    );
     await n1[Symbol.asyncDispose]();
     await ok(n3, "proof", "export", "shop/web", "--output", `${file}.2`);
     for (const subject of ["shop/web", `${file}.2`]) {

@@ -44,9 +44,10 @@ Deno.test("the role read sees the names of labels, but not their values", async 
     /"beside".* role operate/,
   );
   const explain = (labels: Record<string, string>, token: string) =>
-    clientOf(node, PolicyService).explain({ request: { imageRef: "web:1", labels } }, {
-      headers: { authorization: `Bearer ${token}` },
-    });
+    clientOf(node, PolicyService).explain(
+      { request: { imageRef: "web:1", labels } },
+      { headers: { authorization: `Bearer ${token}` } },
+    );
   for (const name of ["backup.dsn", "tier"]) {
     await assert.rejects(
       explain({ [name]: "marker" }, reader),

@@ -93,11 +93,10 @@ Deno.test("rule 7d: a protected path never leads to the open service", async (te
   const officeGets = async (expected: string | number, url = "a.test/admin") => {
     const { proxy } = parts;
     await until(`${url} leads to ${expected}`, async () => await proxy.ask(url, OFFICE) === expected);
-    assert.deepEqual([await proxy.ask(url, STRANGER), await proxy.ask("a.test", STRANGER), proxy.leaks], [
-      403,
-      "shop/web",
-      [],
-    ]);
+    assert.deepEqual(
+      [await proxy.ask(url, STRANGER), await proxy.ask("a.test", STRANGER), proxy.leaks],
+      [403, "shop/web", []],
+    );
   };
 
   await test.step("in the first deploy, where the open service starts first", async () => {

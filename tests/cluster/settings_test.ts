@@ -108,10 +108,13 @@ Deno.test("the cluster's settings hold on all nodes, until their writer is revok
     await ok(n1, "settings set cluster-base-url Apps.example.org");
     await ok(n2, "settings set registry-mirror docker.io=https://a.test docker.io=https://b.test");
     for (const name of ["n1", "n2", "n3"] as const) {
-      assert.deepEqual([sites(name).baseDomain, sites(name).trustedProxies], ["apps.example.org", [
-        BALANCER,
-        "::1",
-      ]]);
+      assert.deepEqual(
+        [sites(name).baseDomain, sites(name).trustedProxies],
+        ["apps.example.org", [
+          BALANCER,
+          "::1",
+        ]],
+      );
       assert.deepEqual(machines[name].mirrors, { "docker.io": ["https://a.test", "https://b.test"] });
     }
     await until(
@@ -232,10 +235,10 @@ Deno.test("the cluster's settings hold on all nodes, until their writer is revok
     await ok(n2, "settings set trusted-proxy 198.51.100.7");
     await ok(n2, "node discard n1");
     await untilRecordsAgree([n2, n3]);
-    assert.deepEqual([sites("n3").trustedProxies, sites("n3").suspendedBaseDomain], [
-      ["198.51.100.7"],
-      undefined,
-    ]);
+    assert.deepEqual(
+      [sites("n3").trustedProxies, sites("n3").suspendedBaseDomain],
+      [["198.51.100.7"], undefined],
+    );
   });
 });
 
@@ -289,10 +292,10 @@ Deno.test("a node that joins has the first node's base URL and respawn", async (
       ? JSON.parse(await ok(through, "node join-token create --json")).join.split("@")
       : [];
     const machine = new Machine();
-    const options = machine.options({ settings }, {
-      respawn: true,
-      ...through && { joinToken, joins: [address] },
-    });
+    const options = machine.options(
+      { settings },
+      { respawn: true, ...through && { joinToken, joins: [address] } },
+    );
     const [node] = stack.use(await startNodes([name], () => options)).nodes;
     machines.set(node, machine);
     return node;

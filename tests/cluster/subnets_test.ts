@@ -26,9 +26,10 @@ function tempDir(undo: AsyncDisposableStack): string {
 
 Deno.test("a node is enrolled only with a free subnet, and a revocation frees one", async () => {
   await using undo = new AsyncDisposableStack();
-  const ownSubnet = await OwnSubnet.open({ ...TEST_CONFIG, dataDir: tempDir(undo) }, {
-    routes: ["10.3.0.0/24"],
-  });
+  const ownSubnet = await OwnSubnet.open(
+    { ...TEST_CONFIG, dataDir: tempDir(undo) },
+    { routes: ["10.3.0.0/24"] },
+  );
   const options = {
     isEnrolled: true,
     config: { subnetPool: "10.1.0.0/22" },

@@ -59,11 +59,10 @@ Deno.test("usage outlives workloads and nodes, and each owner sees only its own"
     await run(`usage --since 1d --export ${file} ${token}`);
     assert.doesNotMatch(await Deno.readTextFile(file), /blog/);
     const verified = JSON.parse(await run(`proof verify ${file} --node-id ${n1.identity.nodeId} --json`));
-    assert.deepEqual([verified.result, verified.usage.length, verified.usage[0].name], [
-      "VALID",
-      1,
-      "acme-shop",
-    ]);
+    assert.deepEqual(
+      [verified.result, verified.usage.length, verified.usage[0].name],
+      ["VALID", 1, "acme-shop"],
+    );
   });
 
   await t.step("a pattern selects a tenant's names, and does not widen a scope", async () => {

@@ -129,26 +129,29 @@ function volumes(services: Record<string, Service>): ComposeFile {
 
 const VOLUMES: Scenario = {
   name: "volumes",
-  steps: [{ push: 1, compose: volumes({}), command: UP }, {
-    compose: volumes({
-      second: {
-        volumes: ["later:/seed", {
-          type: "volume",
-          source: "full",
-          target: "/part",
-          volume: { subpath: "sub" },
-        }],
-        probe: { PATHS: "/seed /part" },
-      },
-      from: { volumes_from: ["first"], probe: { PATHS: "/seed /empty" } },
-      ram: {
-        tmpfs: ["/ram1", "/ram2:size=1m,mode=700,uid=1000,gid=50,exec", "/ram3:ro,size=2m", "/empty"],
-        volumes: [{ type: "tmpfs", target: "/ram4", tmpfs: { size: "4m", mode: 0o770 } }],
-        probe: { PATHS: "/ram1 /ram2 /ram3 /ram4 /empty" },
-      },
-    }),
-    command: UP,
-  }],
+  steps: [
+    { push: 1, compose: volumes({}), command: UP },
+    {
+      compose: volumes({
+        second: {
+          volumes: ["later:/seed", {
+            type: "volume",
+            source: "full",
+            target: "/part",
+            volume: { subpath: "sub" },
+          }],
+          probe: { PATHS: "/seed /part" },
+        },
+        from: { volumes_from: ["first"], probe: { PATHS: "/seed /empty" } },
+        ram: {
+          tmpfs: ["/ram1", "/ram2:size=1m,mode=700,uid=1000,gid=50,exec", "/ram3:ro,size=2m", "/empty"],
+          volumes: [{ type: "tmpfs", target: "/ram4", tmpfs: { size: "4m", mode: 0o770 } }],
+          probe: { PATHS: "/ram1 /ram2 /ram3 /ram4 /empty" },
+        },
+      }),
+      command: UP,
+    },
+  ],
 };
 
 const FILES: Scenario = {

@@ -51,8 +51,8 @@ services:${
   redis${n}:
     image: test/redis:1
     command: redis-server --protected-mode no --dir /data --appendonly yes ${
-    n > 1 ? "--replicaof redis1 6379" : "--replica-announce-ip redis1 --replica-priority 1"
-  }
+      n > 1 ? "--replicaof redis1 6379" : "--replica-announce-ip redis1 --replica-priority 1"
+    }
     volumes: ["redis${n}:/data"]
     healthcheck: { test: [CMD, redis-cli, ping], interval: 3s }
   sentinel${n}:

@@ -175,10 +175,11 @@ Deno.test("RabbitMQ keeps every confirmed durable message", async (t) => {
       via = mirror;
       await cluster.lan.unplug([cluster.agents.indexOf(primary)]);
       await primary.killMachine();
-      await cluster.until("it runs on the other copy", async () =>
-        (await listOn(via)).some(({ node, status }) =>
-          node === mirror.name && status === "running"
-        ));
+      await cluster.until(
+        "it runs on the other copy",
+        async () =>
+          (await listOn(via)).some(({ node, status }) => node === mirror.name && status === "running"),
+      );
     }));
 });
 

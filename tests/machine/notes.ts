@@ -23,9 +23,8 @@ export class Notes {
   /** Waits until both copies are in sync, and returns the name of the holder. */
   holder(volume = VOLUME): Promise<string> {
     return this.machine.until("both copies are in sync", async () => {
-      const { node, problem, copies = [] } = (await volumesOn(this.mirror)).find(({ name }) =>
-        name === volume
-      ) ?? {};
+      const { node, problem, copies = [] } =
+        (await volumesOn(this.mirror)).find(({ name }) => name === volume) ?? {};
       return !problem && copies.filter(({ state }) => state === "in sync").length === 2 ? node : undefined;
     });
   }

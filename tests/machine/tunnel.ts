@@ -99,8 +99,10 @@ export const TUNNEL_STEPS: Record<string, (machine: Machine) => Promise<void>> =
     const reading = download.stdout.pipeTo(
       new WritableStream({ write: ({ length }) => void (downloaded += length) }),
     );
-    const sizes =
-      async () => [Number(await machine.run("hypercore exec near stat -c %s /tmp/ticks")), downloaded];
+    const sizes = async () => [
+      Number(await machine.run("hypercore exec near stat -c %s /tmp/ticks")),
+      downloaded,
+    ];
     const bothGrow = async () => {
       const before = await sizes();
       await machine.until(

@@ -23,10 +23,12 @@ const PEER_MS = 5_000;
 
 /** Returns the tags of a simulated node. */
 export function clusterTags(name: string): Map<string, string> {
-  return new Map([[TAG.protocol, PROTOCOL_VERSION], [TAG.id, idOf(name)], [TAG.respawn, "1"], [
-    TAG.arch,
-    "amd64",
-  ]]);
+  return new Map([
+    [TAG.protocol, PROTOCOL_VERSION],
+    [TAG.id, idOf(name)],
+    [TAG.respawn, "1"],
+    [TAG.arch, "amd64"],
+  ]);
 }
 
 /** Returns the node id for a name. */

@@ -385,9 +385,12 @@ Deno.test("the address does not follow a service to a node that would serve wors
     const holder = world.target!;
     const web = standbys(world).at(-1)!;
     for (const machine of world.machines) machine.workloads = 0; // so that only the LAN shows a cut
-    const problems: Partial<Machine>[] = [{ isCordoned: true }, { router: "silent" }, { cutFrom: [holder] }, {
-      refusesAddress: true,
-    }];
+    const problems: Partial<Machine>[] = [
+      { isCordoned: true },
+      { router: "silent" },
+      { cutFrom: [holder] },
+      { refusesAddress: true },
+    ];
     world.services = [{ port: 443, on: [web] }];
     world.moves = world.longestGapMs = 0;
     for (const problem of problems) {

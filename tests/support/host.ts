@@ -115,11 +115,10 @@ export class TestHost implements AsyncDisposable {
     await must(runCommand({ program: "ip", args, timeoutMs: COMMAND_TIMEOUT_MS }));
     const prefix = options.prefix ?? 24;
     for (
-      const [host, face, address] of [[this, near, options.address], [
-        other,
-        far,
-        options.peerAddress,
-      ]] as const
+      const [host, face, address] of [
+        [this, near, options.address],
+        [other, far, options.peerAddress],
+      ] as const
     ) {
       await host.run("ip", "address", "add", `${address}/${prefix}`, "dev", face);
       await host.run("ip", "link", "set", face, "up");

@@ -21,8 +21,8 @@ export const PREINST = /* sh */ `#!/bin/sh
 set -e
 if [ "$1" = install ] && [ -e ${executablePath(DEFAULT_LAYOUT)} ]; then
   echo 'hypercore: ${
-  executablePath(DEFAULT_LAYOUT)
-} would hide the package; first run "hypercore uninstall --force", which keeps settings, data and containers' >&2
+    executablePath(DEFAULT_LAYOUT)
+  } would hide the package; first run "hypercore uninstall --force", which keeps settings, data and containers' >&2
   exit 1
 fi
 data=$(sed -n 's/^HYPERCORE_DATA_DIR=//p' ${SETTINGS_PATH} 2>/dev/null | tail -n 1 | tr -d "\\"'")

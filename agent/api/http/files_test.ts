@@ -15,15 +15,18 @@ Deno.test("an upload ends if its client stalls, but not if its workload does", a
     body,
   });
   const call = { id: "box", path: "/a", signal: new AbortController().signal };
-  const answer = upload({
-    put: ({ data, signal }) =>
-      untilAborted(
-        (async () => {
-          for await (const _ of data) await sleep(2 * MAX_UPLOAD_PAUSE_MS);
-        })(),
-        signal,
-      ),
-  }, { call, request }).catch(({ status }) => [status, time.nowMs]);
+  const answer = upload(
+    {
+      put: ({ data, signal }) =>
+        untilAborted(
+          (async () => {
+            for await (const _ of data) await sleep(2 * MAX_UPLOAD_PAUSE_MS);
+          })(),
+          signal,
+        ),
+    },
+    { call, request },
+  ).catch(({ status }) => [status, time.nowMs]);
   await time.tick(4 * MAX_UPLOAD_PAUSE_MS);
   assert.deepEqual(await answer, [408, 3 * MAX_UPLOAD_PAUSE_MS]);
 });
@@ -42,19 +45,25 @@ Deno.test("large uploads and downloads free their spent buffers, and keep all by
     body: ReadableStream.from(chunks),
   });
   let stored: Uint8Array[] = [];
-  await upload({
-    async put({ data }) {
-      stored = await Array.fromAsync(data);
+  await upload(
+    {
+      async put({ data }) {
+        stored = await Array.fromAsync(data);
+      },
     },
-  }, { call, request });
+    { call, request },
+  );
   assert.deepEqual(concatBytes(stored), content);
   assert.ok(collections > 0);
   collections = 0;
-  const response = await download({
-    async *get() {
-      yield* chunks.map((data) => ({ sizeBytes: content.length, data }));
+  const response = await download(
+    {
+      async *get() {
+        yield* chunks.map((data) => ({ sizeBytes: content.length, data }));
+      },
     },
-  }, { call, isHead: false, open: new DisposableStack(), log: silentLog });
+    { call, isHead: false, open: new DisposableStack(), log: silentLog },
+  );
   assert.deepEqual(await response.bytes(), content);
   assert.ok(collections > 0);
 });

@@ -69,10 +69,13 @@ Deno.test("an update is rolled back if no other image has started on the data", 
 
 Deno.test("an old image does not return to data that another service has migrated", () => {
   const dependsOn = [{ service: "migrate", condition: "completed" }];
-  const bench = after({ web: { image: "web:v1", volume: "data" } }, {
-    migrate: { image: "web:job", volume: "data" },
-    web: { image: "web:missing", volume: "data", dependsOn },
-  });
+  const bench = after(
+    { web: { image: "web:v1", volume: "data" } },
+    {
+      migrate: { image: "web:job", volume: "data" },
+      web: { image: "web:missing", volume: "data", dependsOn },
+    },
+  );
   assert.deepEqual([bench.phase, states(bench)], ["failed", ["web:job completed"]]);
   assert.equal(bench.latest!.value.suspendedIds.length, 1);
 });

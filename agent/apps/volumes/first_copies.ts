@@ -44,9 +44,8 @@ export async function awaitFirstCopies(
       const register = volumeRecords.get(id)!;
       const nodeIds = [nodeId, ...copiesOf(register).map((copy) => copy.nodeId)];
       return (register.mirroring?.wanted ?? 1) > 1 && mirrorsInSync(register).length === 0 &&
-        core.unreachable(nodeIds).length === 0 && !nodeIds.some((each) =>
-          core.reads.conditions(each).includes("disk")
-        );
+        core.unreachable(nodeIds).length === 0 &&
+        !nodeIds.some((each) => core.reads.conditions(each).includes("disk"));
     });
   const primaries = Map.groupBy(lacking(), ({ nodeId }) => nodeId);
   const problems = await Promise.all(Array.from(primaries, async ([nodeId, held]) => {

@@ -205,10 +205,7 @@ export class CoreContext {
     const workloads = rank.state(local.workloads, nowMs);
     const { failed } = this.probes;
     const tags = failed.length === 0 ? local.tags : { ...local.tags, [TAG.conditions]: failed.join() };
-    const updates = own.update({ ...local, workloads, tags, rank: rank.rank }, {
-      steadyMs: nowMs,
-      wallMs,
-    });
+    const updates = own.update({ ...local, workloads, tags, rank: rank.rank }, { steadyMs: nowMs, wallMs });
     const after = own.workloads;
     if (rankBefore !== rank.rank) { for (const id of after.keys()) touched.add(id); }
     const changed = [...new Set([...before.keys(), ...after.keys()])]

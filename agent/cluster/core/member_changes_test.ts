@@ -7,10 +7,10 @@ Deno.test("of two members with the same id, the live one is used", () => {
   for (const members of [[gone, here], [here, gone]]) {
     const a = core("a");
     const effects = a.members(START_MS, members);
-    assert.deepEqual(a.nodes().map(({ name, life }) => [name, life]), [["name-a", "live"], [
-      "new-b",
-      "live",
-    ]]);
+    assert.deepEqual(a.nodes().map(({ name, life }) => [name, life]), [
+      ["name-a", "live"],
+      ["new-b", "live"],
+    ]);
     assert.ok(!effects.some(({ kind }) => kind === "note"));
   }
 });

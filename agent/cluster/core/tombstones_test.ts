@@ -17,11 +17,10 @@ Deno.test("tombstones are deduplicated", () => {
   assert.equal(all.add(tombstone("a"), { wallMs: NOW_MS, isOwn: false }), false);
   assert.equal(all.add(tombstone("a", { generation: 3n }), { wallMs: NOW_MS, isOwn: false }), true);
   assert.equal(all.add(tombstone("a"), { wallMs: NOW_MS, isOwn: true }), true);
-  assert.deepEqual([all.get("a")!.tombstone.generation, all.get("a")!.isOwn, all.own().length], [
-    3n,
-    true,
-    1,
-  ]);
+  assert.deepEqual(
+    [all.get("a")!.tombstone.generation, all.get("a")!.isOwn, all.own().length],
+    [3n, true, 1],
+  );
   assert.equal(all.add(tombstone("", {}), { wallMs: NOW_MS, isOwn: true }), false);
 });
 

@@ -57,10 +57,12 @@ export async function catchUp(addresses: readonly HostPort[], options: CatchUpOp
         if (error instanceof EnrolError && error.refusal === "denied") denying.push(error.by ?? "");
         else if (error instanceof EnrolError && error.refusal === "clone") {
           reportingClone.push(error.by ?? "");
-        } else {log.debug("cannot fetch the cluster's keys from a member", {
+        } else {
+          log.debug("cannot fetch the cluster's keys from a member", {
             ...address,
             reason: reasonOf(error),
-          });}
+          });
+        }
       })
     ),
   );

@@ -29,12 +29,10 @@ Deno.test("streams and calls share the port, regardless of segmentation", async 
     }
     await using relay = await startRelay(b.address.port, name === "big" ? [1 << 20] : sizes);
     for (let n = 0; n < ROUNDS / 6; n++) {
-      const socket = await dialPeer({ ...b.address, port: relay.port }, {
-        nodeId: "a",
-        keys: keysOf().current(),
-        identity: testIdentity("a"),
-        protocol: PROTOCOL.calls,
-      });
+      const socket = await dialPeer(
+        { ...b.address, port: relay.port },
+        { nodeId: "a", keys: keysOf().current(), identity: testIdentity("a"), protocol: PROTOCOL.calls },
+      );
       socket.destroy();
       await once(socket, "close");
     }

@@ -270,9 +270,10 @@ export class RecordSync implements Disposable {
    */
   async #list(nodeId: string, signal: AbortSignal): Promise<ListVersionsResponse> {
     const { store: { table }, client } = this.#options;
-    const answer = await client(nodeId).listVersions({ buckets: [...table.buckets], maySplit: true }, {
-      signal,
-    });
+    const answer = await client(nodeId).listVersions(
+      { buckets: [...table.buckets], maySplit: true },
+      { signal },
+    );
     const differing = differingParts(table, answer.split);
     const entries = [answer.entries];
     for (const parts of pagesOf(differing, LISTED_PARTS)) {

@@ -86,10 +86,10 @@ export class RouteProtections {
     const ask = async () =>
       isSelf
         ? await this.applied(application)
-        : (await this.options.network.client(RouteService, id).getProtections({ application }, {
-          signal,
-          timeoutMs: WAIT_MS,
-        })).version;
+        : (await this.options.network.client(RouteService, id).getProtections(
+          { application },
+          { signal, timeoutMs: WAIT_MS },
+        )).version;
     const endMs = performance.now() + WAIT_MS;
     // Wait until the node has applied the application's current access rules for HTTP routes. If the node
     // does not respond, keep asking.

@@ -25,9 +25,11 @@ function serviceOf(ids: string[], serving?: typeof FIRST) {
     ...(id === "open" ? { domains: ["open.test"] } : { domains: [], hasRules: true }),
   }));
   const [service] = withStoredRoutes(planServices(replicas, new Serving()).services, {
-    revisions: [serving ? [stored("web", serving)] : [], [stored("web", FIRST, "first", "first-too")], [
-      stored("web", SECOND, "second"),
-    ]],
+    revisions: [
+      serving ? [stored("web", serving)] : [],
+      [stored("web", FIRST, "first", "first-too")],
+      [stored("web", SECOND, "second")],
+    ],
   });
   return [service.rules, service.domains, service.replicas.map(({ id }) => id)];
 }

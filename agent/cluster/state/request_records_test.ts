@@ -95,9 +95,10 @@ Deno.test("a node counts as left until its next agent starts, or it is revoked",
 Deno.test("a request that cannot be read is logged once", async () => {
   const { records, requests, warnings } = await setUp();
   await records.put("request/a/0", new Uint8Array([0xff]), { isSecret: true });
-  assert.deepEqual([idsOf(requests), idsOf(requests), warnings], [[], [], [
-    "cannot read the stored configuration of a workload",
-  ]]);
+  assert.deepEqual(
+    [idsOf(requests), idsOf(requests), warnings],
+    [[], [], ["cannot read the stored configuration of a workload"]],
+  );
 });
 
 Deno.test("a member counts for the majority from its first record until it leaves", async () => {

@@ -63,10 +63,10 @@ Deno.test("www.example.org and example.org redirect to the one that a workload h
     "app.example.org",
     "*.any.org",
   ];
-  assert.deepEqual([...siblingsOf(new Set(domains))], [
-    ["www.example.org", "example.org"],
-    ["shop.co.uk", "www.shop.co.uk"],
-  ]);
+  assert.deepEqual(
+    [...siblingsOf(new Set(domains))],
+    [["www.example.org", "example.org"], ["shop.co.uk", "www.shop.co.uk"]],
+  );
 });
 
 Deno.test("rule 8: the number of domains with certificates is limited", () => {

@@ -16,10 +16,10 @@ Deno.test("the name server learns of each change of the node's files once", asyn
   const dir = stack.adopt(Deno.makeTempDirSync(), (path) => Deno.removeSync(path, { recursive: true }));
   const sent: unknown[] = [];
   stack.use(
-    followResolvers({ setNames: (change) => Promise.resolve(void sent.push(change)) }, {
-      dir,
-      log: silentLog,
-    }),
+    followResolvers(
+      { setNames: (change) => Promise.resolve(void sent.push(change)) },
+      { dir, log: silentLog },
+    ),
   );
   Deno.writeTextFileSync(`${dir}/hosts`, "192.0.2.9 nas");
   await time.tick(5_000);

@@ -40,8 +40,8 @@ Deno.test("a machine notices who has an address, and gives up only a floating on
   const script = `import { checkIngress } from "${import.meta.resolve("./first_use.ts")}";
     import { LanAddress } from "${import.meta.resolve("../../../runtime/network/floating/mod.ts")}";
     import { findFloatingLeftovers } from "${
-    import.meta.resolve("../../../runtime/machine/host_leftovers.ts")
-  }";
+      import.meta.resolve("../../../runtime/machine/host_leftovers.ts")
+    }";
     const unused = ["10.77.0.100", "fd77::100"], all = ["10.77.0.2", "fd77::2", "10.77.0.9", ...unused];
     const check = (address) => checkIngress({ addresses: [address] }, { mayBeHeld: () => false });
     const results = await Promise.all(all.map((each) => check(each).then(() => "unused", (error) => error.message)));

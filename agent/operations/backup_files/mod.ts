@@ -78,10 +78,10 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
       const { volume, path } = locate(request, scopeOf(context));
       const { signal } = context;
       const snapshot = await selectBackup({ volume, request, scope: scopeOf(context), signal }, options);
-      checkPath({ volume: snapshot.volume, path, isRecursive: false }, {
-        ...options,
-        client: principalOf(context),
-      });
+      checkPath(
+        { volume: snapshot.volume, path, isRecursive: false },
+        { ...options, client: principalOf(context) },
+      );
       const backup = backupMessage(snapshot);
       const files: BackupFile[] = [];
       try {
@@ -104,10 +104,10 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
         throw cannot(`read "${placeOf(request)}" from a backup`, "precondition", reason);
       }
       const snapshot = await selectBackup({ volume, request, scope: scopeOf(context), signal }, options);
-      checkPath({ volume: snapshot.volume, path, isRecursive: true }, {
-        ...options,
-        client: principalOf(context),
-      });
+      checkPath(
+        { volume: snapshot.volume, path, isRecursive: true },
+        { ...options, client: principalOf(context) },
+      );
       const name = posix.basename(posix.resolve("/", request.name || request.path)) || ".";
       try {
         const { isFolder, sizeBytes: totalBytes, archive } = await openArchive(

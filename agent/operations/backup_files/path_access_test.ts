@@ -15,10 +15,10 @@ Deno.test("a mount over a file hides that file in backups from the role operate"
   });
   const apps = { directories: { get: () => folders, all: () => new Map([["shop", folders]]) } };
   const check = (path: string, { isRecursive = true, isAdmin = false } = {}): void =>
-    checkPath({ volume, path, isRecursive }, {
-      apps,
-      client: { name: "ci", role: isAdmin ? "admin" : "operate" },
-    });
+    checkPath(
+      { volume, path, isRecursive },
+      { apps, client: { name: "ci", role: isAdmin ? "admin" : "operate" } },
+    );
   for (const path of ["/site/index.html", "/site/.env.example", "/site/uploads"]) check(path);
   check("/site", { isRecursive: false });
   assert.throws(() => check("/site/keys", { isRecursive: false }), { code: "denied" });

@@ -14,13 +14,16 @@ const MOUNTS = [
 
 function find(place: string): string {
   const [source, given] = place.split(":");
-  const { volume, path, innerMounts } = findVolumePath({ source, path: given }, {
-    findWorkload(name) {
-      if (name !== "web" && !ID.startsWith(name)) throw new RuntimeError("not-found", "no such workload");
-      return create(WorkloadStateSchema, { id: ID, sourceRequest: { name: "web", mounts: MOUNTS } });
+  const { volume, path, innerMounts } = findVolumePath(
+    { source, path: given },
+    {
+      findWorkload(name) {
+        if (name !== "web" && !ID.startsWith(name)) throw new RuntimeError("not-found", "no such workload");
+        return create(WorkloadStateSchema, { id: ID, sourceRequest: { name: "web", mounts: MOUNTS } });
+      },
+      isVolume: (name) => ["web", "media", "db", DECLARED].includes(name),
     },
-    isVolume: (name) => ["web", "media", "db", DECLARED].includes(name),
-  });
+  );
   return [`${volume}:${path}`, ...innerMounts].join(" ");
 }
 

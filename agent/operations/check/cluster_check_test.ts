@@ -9,9 +9,11 @@ import { MAX_JUDGED } from "./predictions.ts";
 Deno.test("the check of a thousand nodes does bounded work, and says what it has omitted", async () => {
   const scene = new Scene(1_000);
   for (let i = 0; i < 10_000; i++) {
-    scene.run(i < 4_000 ? `app${i % 999}/web.${i}` : `solo${i}`, { memory: 64 }, {
-      nodeId: `n${i % 1_000 + 1}`,
-    });
+    scene.run(
+      i < 4_000 ? `app${i % 999}/web.${i}` : `solo${i}`,
+      { memory: 64 },
+      { nodeId: `n${i % 1_000 + 1}` },
+    );
   }
   const count = { probes: 0, ports: 0, evaluations: 0, looks: 0, senders: 0, firewalls: 0 };
   const probe = (nodeId: string) => ({ peerIds }: { peerIds: string[] }) => {

@@ -105,10 +105,12 @@ Deno.test("a name server counts as blocked only if it is silent, or answers only
   assert.equal(await failed("silent", "silent"), "resolver");
   assert.equal(await failed("open", "silent"), "outside");
   for (
-    const [own, inside] of [["open", "open"], ["open", "unroutable"], ["unroutable", "silent"], [
-      "refused",
-      "refused",
-    ]] as const
+    const [own, inside] of [
+      ["open", "open"],
+      ["open", "unroutable"],
+      ["unroutable", "silent"],
+      ["refused", "refused"],
+    ] as const
   ) {
     assert.equal(await failed(own, inside), "");
   }

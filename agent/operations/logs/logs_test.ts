@@ -185,14 +185,10 @@ Deno.test("slow nodes are named, and do not hold up the others", async () => {
     n3: { logs: [log("c", [3, 4]), log("d", [5])], fault: "stalls" },
   }).read();
   await time.tick(LIST_LOGS_MS + NEXT_LINES_MS + 1_000);
-  assert.deepEqual([...new Set(await read)], [
-    "n2: the node did not answer in time",
-    "1",
-    "3",
-    "n3: the node did not answer in time",
-    "5",
-    "9",
-  ]);
+  assert.deepEqual(
+    [...new Set(await read)],
+    ["n2: the node did not answer in time", "1", "3", "n3: the node did not answer in time", "5", "9"],
+  );
 });
 
 Deno.test("a token with a scope gets no log that may be of an earlier application", async () => {

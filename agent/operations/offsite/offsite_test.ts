@@ -103,10 +103,10 @@ Deno.test("credentials are limited in size and kind, and are never repeated", as
   const results = await Promise.all(
     lines.map((args) => runCli(["backup", "offsite", "set", ...args], { files })),
   );
-  assert.deepEqual(results.map(({ code, err }) => [code, err.includes("the-secret")]), [[2, false], [
-    2,
-    false,
-  ]]);
+  assert.deepEqual(results.map(({ code, err }) => [code, err.includes("the-secret")]), [
+    [2, false],
+    [2, false],
+  ]);
   assert.match(results[0].err, /its address must not contain credentials/);
   assert.match(results[1].err, /line 2: it is not NAME=VALUE/);
   const { message } = resticFailure("Fatal: https://ann:p%40ss@host/ refuses the-id and the-secret\n", S3);

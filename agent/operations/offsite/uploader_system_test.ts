@@ -66,9 +66,10 @@ Deno.test("a volume whose data is replaced during its snapshot is not uploaded",
     pendingVolumes: [],
     acceptsLate: false,
   }, signal);
-  assert.deepEqual([volumes, problems], [[], [
-    'Cannot back up volume "pg": its data was replaced meanwhile',
-  ]]);
+  assert.deepEqual(
+    [volumes, problems],
+    [[], ['Cannot back up volume "pg": its data was replaced meanwhile']],
+  );
 });
 
 Deno.test("a volume that misses its deadlines is read and uploaded in the background", async () => {

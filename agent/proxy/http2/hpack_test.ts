@@ -7,10 +7,11 @@ const LIMITS = { maxHeaders: 6, maxHeadBytes: 1000 };
 Deno.test("HPACK decodes the example of RFC 7541, appendix C.6, with a small table", () => {
   const decoder = new HpackDecoder(LIMITS);
   const decode = (hex: string) => decoder.decode(Buffer.from(hex, "hex"));
-  const rest = [["cache-control", "private"], ["date", "Mon, 21 Oct 2013 20:13:21 GMT"], [
-    "location",
-    "https://www.example.com",
-  ]];
+  const rest = [
+    ["cache-control", "private"],
+    ["date", "Mon, 21 Oct 2013 20:13:21 GMT"],
+    ["location", "https://www.example.com"],
+  ];
   const resize = "3fe101"; // 256 bytes, so that entries are evicted
   assert.deepEqual(
     decode(
@@ -36,10 +37,12 @@ Deno.test("HPACK decodes the example of RFC 7541, appendix C.6, with a small tab
 
 Deno.test("encoded header fields are decoded unchanged, within the limits", () => {
   const decoder = new HpackDecoder(LIMITS);
-  const fields = [[":method", "POST"], [":path", "/" + "x".repeat(700)], ["cookie", ""], [
-    "x-\xe9",
-    "\xff",
-  ]] as const;
+  const fields = [
+    [":method", "POST"],
+    [":path", "/" + "x".repeat(700)],
+    ["cookie", ""],
+    ["x-\xe9", "\xff"],
+  ] as const;
   assert.deepEqual(decoder.decode(encodeFields(fields)), fields);
   assert.equal(decoder.decode(encodeFields([...fields, ["a", "y".repeat(300)]])), undefined);
   assert.equal(decoder.decode(encodeFields(Array(7).fill(["a", "b"]))), undefined);

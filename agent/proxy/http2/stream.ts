@@ -387,16 +387,19 @@ class ResponseBody implements ContentSink {
   constructor(onCancel: () => void) {
     // Avoids an unhandled rejection if the body fails while no write is pending.
     this.#wanted.promise.catch(() => {});
-    this.stream = new ReadableStream({
-      start: (controller) => {
-        this.#controller = controller;
+    this.stream = new ReadableStream(
+      {
+        start: (controller) => {
+          this.#controller = controller;
+        },
+        pull: () => this.#wanted.resolve(),
+        cancel: () => {
+          this.abandon();
+          onCancel();
+        },
       },
-      pull: () => this.#wanted.resolve(),
-      cancel: () => {
-        this.abandon();
-        onCancel();
-      },
-    }, { highWaterMark: 0 });
+      { highWaterMark: 0 },
+    );
   }
 
   async write(bytes: Uint8Array): Promise<void> {

@@ -34,13 +34,16 @@ async function measured(
 function zeros(total: number): ReadableStream<Uint8Array> {
   const block = new Uint8Array(1 << 16);
   let left = total;
-  return new ReadableStream({
-    pull(controller) {
-      if (left > 0) controller.enqueue(block.subarray(0, Math.min(left, block.length)));
-      else controller.close();
-      left -= block.length;
+  return new ReadableStream(
+    {
+      pull(controller) {
+        if (left > 0) controller.enqueue(block.subarray(0, Math.min(left, block.length)));
+        else controller.close();
+        left -= block.length;
+      },
     },
-  }, { highWaterMark: 1 });
+    { highWaterMark: 1 },
+  );
 }
 
 Deno.test("256 MiB in each direction are relayed over HTTP/2 in constant memory", async () => {

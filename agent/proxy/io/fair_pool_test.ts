@@ -9,10 +9,10 @@ function open(max: number, parent?: FairPool) {
   const take = (count: number, poolUser: (i: number) => [client: string, workload: string], isIdle = false) =>
     Array.from({ length: count }, (_, i) => {
       const [client, workload] = poolUser(i);
-      const slot: PoolSlot | undefined = pool.take({ client, workload }, {
-        isIdle,
-        evict: () => evicted.push(slot!),
-      });
+      const slot: PoolSlot | undefined = pool.take(
+        { client, workload },
+        { isIdle, evict: () => evicted.push(slot!) },
+      );
       return slot;
     }).filter((slot) => slot !== undefined);
   return { pool, take, evicted };

@@ -119,10 +119,11 @@ Deno.test("forwarding fields of other clients are ignored", async () => {
 
 Deno.test("while the trusted proxies are unknown, only a claim of HTTPS is believed", () => {
   const direct = { clientAddress: "10.0.0.1", scheme: "http", port: 80, host: "a.test" } as const;
-  const fields = new Map([["x-forwarded-for", "192.0.2.7"], ["x-forwarded-host", "b.test"], [
-    "x-forwarded-proto",
-    "https",
-  ]]);
+  const fields = new Map([
+    ["x-forwarded-for", "192.0.2.7"],
+    ["x-forwarded-host", "b.test"],
+    ["x-forwarded-proto", "https"],
+  ]);
   assert.deepEqual(reportedOrigin(fields, direct, { isTrustedProxy: () => false, areProxiesUnknown: true }), {
     clientAddress: "10.0.0.1",
     scheme: "https",

@@ -40,18 +40,20 @@ class Site {
 }
 
 function waitingRequests(slots = 1_000): WaitingRequests {
-  return new WaitingRequests({ ...DEFAULT_LIMITS, maxWaitingBytes: slots * SLOT_BYTES }, {
-    waitingRequests: 0,
-  });
+  return new WaitingRequests(
+    { ...DEFAULT_LIMITS, maxWaitingBytes: slots * SLOT_BYTES },
+    { waitingRequests: 0 },
+  );
 }
 
 Deno.test("requests wait 30 s for a switch, and 2 s for the news of one", async () => {
   using time = new FakeTime();
-  const cases = [["switching", "switching", 30_000], ["refused", "refused", 2_000], [
-    "refused",
-    "switching",
-    30_000,
-  ], ["switching", "refused", 30_000]] as const;
+  const cases = [
+    ["switching", "switching", 30_000],
+    ["refused", "refused", 2_000],
+    ["refused", "switching", 30_000],
+    ["switching", "refused", 30_000],
+  ] as const;
   for (const [first, later, waitMs] of cases) {
     const site = new Site();
     site.reason = first;
@@ -101,11 +103,9 @@ Deno.test("rule 8: waiting requests are limited in number and bytes, and keep no
     shop.ask(50, { bytes });
     shop.reason = blog.reason = visitor.reason = undefined;
     await time.tick(3 * RETRY_MS);
-    assert.deepEqual([blog.answered, visitor.answered, all.slots.size, all.counters.waitingRequests], [
-      3,
-      2,
-      0,
-      0,
-    ]);
+    assert.deepEqual(
+      [blog.answered, visitor.answered, all.slots.size, all.counters.waitingRequests],
+      [3, 2, 0, 0],
+    );
   }
 });

@@ -234,10 +234,10 @@ Deno.test("while the trusted proxies are unknown, no forwarded request passes an
         const second = await answerOf(
           session.request({ ":path": path, ":authority": "a.test", ...fields }, { endStream: true }),
         );
-        assert.deepEqual([(await client.ask(path, fields)).status, second.headers[":status"]], [
-          statuses[at],
-          statuses[at],
-        ]);
+        assert.deepEqual(
+          [(await client.ask(path, fields)).status, second.headers[":status"]],
+          [statuses[at], statuses[at]],
+        );
       }
     }
   });
@@ -252,10 +252,10 @@ Deno.test("behind a trusted proxy, the address that it reports must be allowed",
   using client = http1(port, "127.0.0.1");
   await a.proxy.setClusterAddresses({
     own: [],
-    nodes: [{ addresses: ["192.0.2.2"], subnets: ["10.48.2.0/24"] }, {
-      addresses: ["192.0.2.3"],
-      subnets: ["192.0.2.128/25"],
-    }],
+    nodes: [
+      { addresses: ["192.0.2.2"], subnets: ["10.48.2.0/24"] },
+      { addresses: ["192.0.2.3"], subnets: ["192.0.2.128/25"] },
+    ],
     pools: [],
   });
   const cases: [Fields, number][] = [
@@ -272,9 +272,10 @@ Deno.test("behind a trusted proxy, the address that it reports must be allowed",
   ];
   await withSession(port, async (session) => {
     for (const [fields, status] of cases) {
-      const stream = session.request({ ":path": "/lan", ":authority": "a.test", ...fields }, {
-        endStream: true,
-      });
+      const stream = session.request(
+        { ":path": "/lan", ":authority": "a.test", ...fields },
+        { endStream: true },
+      );
       const statuses = [
         (await answerOf(stream)).headers[":status"],
         (await client.ask("/lan", fields)).status,

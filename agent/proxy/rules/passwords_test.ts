@@ -33,11 +33,10 @@ Deno.test("a password is verified once, and only for its user and hash", async (
   const passwords = new PasswordChecks((password, hash) => (checks++, verifyPassword(password, hash)));
   const accepts = (field: string, users?: string[]) => passwords.accepts(field, from("192.0.2.1", users));
   const right = basic("ann:sesame");
-  assert.deepEqual([await Promise.all([accepts(right), accepts(right)]), await accepts(right), checks], [
-    [true, true],
-    true,
-    1,
-  ]);
+  assert.deepEqual(
+    [await Promise.all([accepts(right), accepts(right)]), await accepts(right), checks],
+    [[true, true], true, 1],
+  );
   for (const wrong of ["ann:builder", "bob:sesame", "eve:sesame", "eve:sesame", ":sesame"]) {
     assert(!await accepts(basic(wrong)), wrong);
   }

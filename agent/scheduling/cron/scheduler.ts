@@ -296,10 +296,11 @@ export class Scheduler implements Disposable {
     const { events, nodeName, log } = this.#options;
     const due = new Date(dueMs).toISOString();
     log.warn("a scheduled run was not started", { due, reason });
-    events.emit(nodeName, { case: "note", value: `${text}, due at ${due}` }, {
-      privateReason: reason,
-      isShared: true,
-    });
+    events.emit(
+      nodeName,
+      { case: "note", value: `${text}, due at ${due}` },
+      { privateReason: reason, isShared: true },
+    );
   }
 }
 

@@ -102,11 +102,14 @@ function leavingIds({ manager, apps, membership }: HandOverOptions): string[] {
     // Ignore network shares here. They prevent a failover, but not a move, because a move stops the old
     // instance first.
     const mounts = request.mounts.filter(({ type }) => type !== "share");
-    const failover = decideFailover({ ...request, replica, mounts }, {
-      isMirrored: manager.isMirrored({ spec }),
-      status: isStoppedInPlace ? "stopped" : "running",
-      respawns,
-    });
+    const failover = decideFailover(
+      { ...request, replica, mounts },
+      {
+        isMirrored: manager.isMirrored({ spec }),
+        status: isStoppedInPlace ? "stopped" : "running",
+        respawns,
+      },
+    );
     // Leave out jobs, because a move restarts the workload, and a job must not run twice.
     return failover.failsOver && failover.onlyOn === undefined && request.job === undefined;
   }).map(({ id }) => id);

@@ -77,11 +77,10 @@ export class SourceHold implements SourceLease {
     const command = { call: "TransferService/Hold", id, generation, to: from } as const;
     const headers = signCommand(identity, command, Date.now());
     const group = { companionIds: idsOf(companions), volumes: this.volumes };
-    const held = await this.#source.hold({ ...this.#lease(LEASE_MS), ...group }, {
-      signal,
-      timeoutMs: HOLD_TIMEOUT_MS,
-      headers,
-    });
+    const held = await this.#source.hold(
+      { ...this.#lease(LEASE_MS), ...group },
+      { signal, timeoutMs: HOLD_TIMEOUT_MS, headers },
+    );
     this.generation = Number(held.generation);
     void this.#renew();
   }

@@ -76,10 +76,10 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
       await stream.end();
     },
     async hold({ id, generation, leaseMs, companionIds, volumes: copied }, context) {
-      const successor = successorOf({ call: "TransferService/Hold", id, generation }, {
-        signedCalls,
-        context,
-      });
+      const successor = successorOf(
+        { call: "TransferService/Hold", id, generation },
+        { signedCalls, context },
+      );
       const incarnation = await liveIncarnation(options, successor.nodeId);
       const lease = { ...successor, incarnation, leaseMs: Math.min(leaseMs, MAX_LEASE_MS) };
       const names = await movedVolumes(options, { id, companionIds });
@@ -98,10 +98,10 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
       return {};
     },
     async give({ id, generation }, context) {
-      const successor = successorOf({ call: "TransferService/Give", id, generation }, {
-        signedCalls,
-        context,
-      });
+      const successor = successorOf(
+        { call: "TransferService/Give", id, generation },
+        { signedCalls, context },
+      );
       return { given: await manager.give(id, successor) };
     },
     async take(request, context) {

@@ -139,11 +139,10 @@ const headerOf = (init: MessageInitShape<typeof NodeStateResponseSchema>) =>
 Deno.test("candidates combine states and measurements", () => {
   const beacon = { latencyMs: 50, pricePerGb: 0.02, reputationScore: "0.8", nodeCapabilities: ["kvm"] };
   const header = headerOf({ beacon, cordoned: true, tags: { zone: "a" } });
-  const nodes = nodesOf([self, node("a", { header }), node("b", { header, isVerified: false })], [
-    instance("w1", "a"),
-    instance("w2", "b", { isLive: false }),
-    instance("w3", "self", { isSelf: true }),
-  ]);
+  const nodes = nodesOf(
+    [self, node("a", { header }), node("b", { header, isVerified: false })],
+    [instance("w1", "a"), instance("w2", "b", { isLive: false }), instance("w3", "self", { isSelf: true })],
+  );
   const [own, a, b] = nodes.list();
   assert.equal(own.name, "self");
   assert.deepEqual([a.id, a.name, a.latencyMs, a.pricePerGb, a.reputation], ["a", "name-a", 7, 0.02, 0.8]);

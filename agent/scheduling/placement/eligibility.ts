@@ -89,10 +89,10 @@ export class Eligibility implements GroupEligibility {
     const mounted = [...new Set(requests.flatMap(creatableSources))];
     if (mounted.length === 0) return undefined;
     const paths = await manager.findSources(mounted, application);
-    const found = await network.peer(nodeId).findSources({ paths, application }, {
-      signal,
-      timeoutMs: CALL_WAIT_MS,
-    });
+    const found = await network.peer(nodeId).findSources(
+      { paths, application },
+      { signal, timeoutMs: CALL_WAIT_MS },
+    );
     const path = paths.find((each) => !found.paths.includes(each));
     return path && `it has no files at ${path}`;
   }

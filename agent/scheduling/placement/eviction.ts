@@ -153,10 +153,10 @@ export class Evictions {
     // implementation cannot be asked, so its published state is used below.
     if (!core.nodes().some((node) => node.id === nodeId && node.kind === "foreign")) {
       try {
-        const { presence } = await network.peer(nodeId).checkInstance({ id }, {
-          signal,
-          timeoutMs: ANSWER_MS,
-        });
+        const { presence } = await network.peer(nodeId).checkInstance(
+          { id },
+          { signal, timeoutMs: ANSWER_MS },
+        );
         return (["serving", "idle", "leaving"] as const).find((each) => each === presence) ?? "absent";
       } catch (error) {
         return this.#noAnswer([nodeId], error);

@@ -141,11 +141,10 @@ Deno.test("all nodes repeat a pause in which an image was not flushed, and warn 
     at.busy = busy;
     await at.backUp(names);
     const count = (step: string) => at.steps.filter((each) => each === step).length;
-    assert.deepEqual([count("resume all"), count("release"), at.warnings.length], [
-      pauses,
-      count("take"),
-      warnings,
-    ]);
+    assert.deepEqual(
+      [count("resume all"), count("release"), at.warnings.length],
+      [pauses, count("take"), warnings],
+    );
     assert(at.steps.indexOf("read changes of folder") > at.steps.lastIndexOf(`pause ${names.toReversed()}`));
   }
 });

@@ -115,9 +115,10 @@ export async function fetchRepository(
       // The code `invalid` means that a copied file does not match its hash. Ask the source node to check its
       // backup repository for damage.
       if (error instanceof RuntimeError && error.code === "invalid") {
-        await network.client(RepositoryService, from).changeCatalog({ repository, isSuspect: true }, {
-          signal,
-        });
+        await network.client(RepositoryService, from).changeCatalog(
+          { repository, isSuspect: true },
+          { signal },
+        );
       }
       throw error;
     },

@@ -126,9 +126,11 @@ export class Restorer {
     const run = { ...key, files: repositoryNodes.files(place.nodeId, key.repository), signal };
     const suspect = async (error: unknown): Promise<never> => {
       if (error instanceof ResticError) {
-        await repositoryNodes.change(place.nodeId, { repository: key.repository, isSuspect: true }, {
-          signal,
-        })
+        await repositoryNodes.change(
+          place.nodeId,
+          { repository: key.repository, isSuspect: true },
+          { signal },
+        )
           .catch(() => {}); // Ignore a failure to mark the repository as suspect. The original restic error is thrown below.
       }
       throw error;

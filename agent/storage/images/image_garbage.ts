@@ -195,9 +195,9 @@ export class ImageGarbage {
     return this.#turn.run(async () => {
       const level = await read();
       if (!lacks(level, wanted)) return;
-      const removed = await images.removeUnused?.({ findGarbage, nowMs, signal }).finally(() =>
-        this.#isDeleting = false
-      ) ?? [];
+      const removed =
+        await images.removeUnused?.({ findGarbage, nowMs, signal }).finally(() => this.#isDeleting = false) ??
+          [];
       if (removed.length === 0) return;
       const used = RESOURCES.map((each) => level.total[each] && 1 - level.free[each] / level.total[each]);
       const percent = Math.round(100 * Math.max(...used));

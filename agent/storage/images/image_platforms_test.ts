@@ -20,10 +20,10 @@ Deno.test("an image for another CPU is looked up once, and holds up no admission
   const lookUp = async () => {
     lookups++;
     await sleep(2 * LOOKUP_WAIT_MS);
-    requireSuitable({ os: "linux", architecture: "amd64" }, {
-      image: "db:1",
-      host: { os: "linux", architecture: "arm64" },
-    });
+    requireSuitable(
+      { os: "linux", architecture: "amd64" },
+      { image: "db:1", host: { os: "linux", architecture: "arm64" } },
+    );
   };
   await platformsOf(["arm64", "arm64"], lookUp).check(IMAGE);
   const platforms = platformsOf(["arm64", "amd64"], lookUp);

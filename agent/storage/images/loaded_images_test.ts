@@ -85,8 +85,8 @@ Deno.test("rule 8: the number of loaded images that all nodes know is limited", 
   await build("last");
   assert.equal(records.get("web:0"), undefined);
   assert.ok(records.get("hypercore.internal/shop/first"), "built images have a limit of their own");
-  assert.deepEqual([records.get("web:1")?.name, store.list("image/").length], [
-    "web:1",
-    MAX_LOADED_IMAGES + 2,
-  ]);
+  assert.deepEqual(
+    [records.get("web:1")?.name, store.list("image/").length],
+    ["web:1", MAX_LOADED_IMAGES + 2],
+  );
 });

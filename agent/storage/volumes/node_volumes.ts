@@ -332,15 +332,18 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const volume = { workload, target, name, createdAtMs: nowMs() };
     const { copies } = this;
     const write = async (copy: VolumeCopy) => {
-      await createCopy({ ...volume, copy }, {
-        store,
-        copies,
-        content,
-        mirroring: isImage ? mirroring ?? SINGLE_IMAGE : undefined,
-        // After the data is written, check again that the name is unused, because another node may have
-        // created a volume with this name in the meantime.
-        whenRestored: () => this.#requireUnused(name),
-      });
+      await createCopy(
+        { ...volume, copy },
+        {
+          store,
+          copies,
+          content,
+          mirroring: isImage ? mirroring ?? SINGLE_IMAGE : undefined,
+          // After the data is written, check again that the name is unused, because another node may have
+          // created a volume with this name in the meantime.
+          whenRestored: () => this.#requireUnused(name),
+        },
+      );
     };
     await copies.lock.run(name, () => copies.register({ ...volume, mirroring }, write));
     if (isImage) await copies.mirrors?.open(name);

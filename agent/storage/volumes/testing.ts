@@ -84,26 +84,29 @@ export async function volumeScene() {
     nodes.has(to) && (from === to || !(away.has(from) || away.has(to)));
   const network = (from: string) => ({
     client: (_service: unknown, to: string) =>
-      new Proxy({}, {
-        get: (_target, method: keyof ServiceImpl<typeof RegisterService>) => async (request: never) => {
-          if (silent.has(to)) await new Promise(() => {});
-          if (!reaches(from, to)) {
-            lostCalls.push(method);
-            throw cannot(`reach ${to}`, "unavailable", "connection refused");
-          }
-          calls.push(`${from} ${"isRecovery" in request ? "recover" : method} ${to}`);
-          const context = { values: { get: () => ({ nodeId: from }) } };
-          const { input, output } = RegisterService.method[method];
-          const handle = nodes.get(to)!.registers.service()[method];
-          const asked = transmit(input, request);
-          const answer = transmit(output, await handle(asked as never, context as never));
-          messageBytes.push(
-            toBinary<DescMessage>(input, asked).length,
-            toBinary<DescMessage>(output, answer).length,
-          );
-          return answer;
+      new Proxy(
+        {},
+        {
+          get: (_target, method: keyof ServiceImpl<typeof RegisterService>) => async (request: never) => {
+            if (silent.has(to)) await new Promise(() => {});
+            if (!reaches(from, to)) {
+              lostCalls.push(method);
+              throw cannot(`reach ${to}`, "unavailable", "connection refused");
+            }
+            calls.push(`${from} ${"isRecovery" in request ? "recover" : method} ${to}`);
+            const context = { values: { get: () => ({ nodeId: from }) } };
+            const { input, output } = RegisterService.method[method];
+            const handle = nodes.get(to)!.registers.service()[method];
+            const asked = transmit(input, request);
+            const answer = transmit(output, await handle(asked as never, context as never));
+            messageBytes.push(
+              toBinary<DescMessage>(input, asked).length,
+              toBinary<DescMessage>(output, answer).length,
+            );
+            return answer;
+          },
         },
-      }),
+      ),
   } as Pick<PeerNetwork, "client">);
   const stop = async (nodeId: string) => {
     await nodes.get(nodeId)?.volumes[Symbol.asyncDispose]();

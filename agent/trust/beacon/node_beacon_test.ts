@@ -39,22 +39,25 @@ async function beaconAmong(peers: Record<string, number>, nodes: NodeSummary[] =
     onChange: () => changes.count++,
     log: silentLog,
   });
-  beacon.connect({
-    serf: {
-      queueDepth,
-      listenProbes(listener) {
-        probed = listener;
+  beacon.connect(
+    {
+      serf: {
+        queueDepth,
+        listenProbes(listener) {
+          probed = listener;
+          return () => {};
+        },
+        rttMs: (name) => peers[name],
+        isAlive: (name) => name in peers,
+      },
+      named: (name) => member(name),
+      listen({ memberEvent }) {
+        happened = memberEvent!;
         return () => {};
       },
-      rttMs: (name) => peers[name],
-      isAlive: (name) => name in peers,
     },
-    named: (name) => member(name),
-    listen({ memberEvent }) {
-      happened = memberEvent!;
-      return () => {};
-    },
-  }, { nodes: () => nodes });
+    { nodes: () => nodes },
+  );
   return {
     beacon,
     identity,

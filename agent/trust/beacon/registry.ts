@@ -104,10 +104,12 @@ export class Registry implements AsyncDisposable {
     const { log, endpoint, onState } = this.#options;
     const registry = endpointText(endpoint);
     if (state.kind === "connected") log.info("registered with the beacon registry", { registry });
-    else {log.warn("cannot reach the beacon registry, continuing without it", {
+    else {
+      log.warn("cannot reach the beacon registry, continuing without it", {
         registry,
         reason: state.reason,
-      });}
+      });
+    }
     onState?.(isConnected);
   }
 }

@@ -102,11 +102,10 @@ Deno.test("shared observations are bounded, worst first, with a minimum weight",
   mine.note("new", "probe-answered", 0);
   const shared = mine.share(0);
   assert.equal(shared.length, MAX_SHARED_OBSERVATIONS);
-  assert.deepEqual(shared.slice(0, 2), [{ nodeId: "bad", score: 0, weight: 6 }, {
-    nodeId: "good39",
-    score: 1_000,
-    weight: 44,
-  }]);
+  assert.deepEqual(shared.slice(0, 2), [
+    { nodeId: "bad", score: 0, weight: 6 },
+    { nodeId: "good39", score: 1_000, weight: 44 },
+  ]);
 });
 
 Deno.test("small changes of observations are not announced", () => {

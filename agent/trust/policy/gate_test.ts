@@ -186,17 +186,23 @@ Deno.test("a failed evaluation refuses unless the policy permits it", () => {
 });
 
 Deno.test("the gate ignores the node's free capacity", () => {
-  const { gate } = gateOf({}, {
-    candidates: () => [candidate({ capacity: { milliCpus: 0, memoryBytes: 0 } })],
-  });
+  const { gate } = gateOf(
+    {},
+    { candidates: () => [candidate({ capacity: { milliCpus: 0, memoryBytes: 0 } })] },
+  );
   assert.deepEqual(gate.admit(undefined, placement()), {});
 });
 
 Deno.test("a node evaluates itself among all candidates", () => {
-  const { gate } = gateOf({ permissions: { quotas: [{ label: "team", max_workloads: 1 }] } }, {
-    candidates:
-      () => [candidate(), candidate({ name: "n2", workloads: [placed({ labels: { team: "a" } })] })],
-  });
+  const { gate } = gateOf(
+    { permissions: { quotas: [{ label: "team", max_workloads: 1 }] } },
+    {
+      candidates: () => [
+        candidate(),
+        candidate({ name: "n2", workloads: [placed({ labels: { team: "a" } })] }),
+      ],
+    },
+  );
   assert.match(
     refused(() => gate.admit(undefined, placement({ labels: { team: "a" } })), "denied"),
     /this value of "team" has 1 of 1 workloads/,

@@ -30,10 +30,10 @@ const rows: Record<string, Row> = {
   "required capabilities": {
     rule: { required_capabilities: ["gpu", "kvm"] },
     admits: [{ capabilities: ["kvm", "gpu", "x"] }],
-    refuses: [[{ capabilities: ["kvm"] }, /required_capabilities: it lacks gpu$/], [
-      { capabilities: [] },
-      /it lacks gpu, kvm$/,
-    ]],
+    refuses: [
+      [{ capabilities: ["kvm"] }, /required_capabilities: it lacks gpu$/],
+      [{ capabilities: [] }, /it lacks gpu, kvm$/],
+    ],
     unknown: [{ capabilities: undefined }, /its capabilities are not known/],
   },
   "the largest latency": {
@@ -108,18 +108,18 @@ const rows: Record<string, Row> = {
   "excluded node tags": {
     rule: { not_node_tags: { spot: "*", zone: "us-*" } },
     admits: [{ tags: {} }, { tags: { zone: "eu" } }],
-    refuses: [[{ tags: { spot: "" } }, /not_node_tags\.spot/], [
-      { tags: { zone: "us-9" } },
-      /zone is "us-9"/,
-    ]],
+    refuses: [
+      [{ tags: { spot: "" } }, /not_node_tags\.spot/],
+      [{ tags: { zone: "us-9" } }, /zone is "us-9"/],
+    ],
   },
   "a neighbour by name or id": {
     rule: { beside: [{ workload: "db" }] },
     admits: [{ workloads: [placed({ name: "db" })] }, { workloads: [placed({ id: "db" })] }],
-    refuses: [[{}, /beside\[0\]: no workload there matches db/], [
-      { workloads: [placed({ name: "db2" })] },
-      /no workload/,
-    ]],
+    refuses: [
+      [{}, /beside\[0\]: no workload there matches db/],
+      [{ workloads: [placed({ name: "db2" })] }, /no workload/],
+    ],
   },
   "no such neighbour": {
     rule: { not_beside: [{ workload: "noisy-*" }, { image: "batch", labels: { tier: "low" } }] },

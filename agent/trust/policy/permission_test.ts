@@ -73,10 +73,10 @@ const rows: Record<
   "allowed registries": {
     rule: { allowed_registries: ["registry.example", "*.internal:5000"] },
     admits: [{ image: "registry.example/a" }, { image: "eu.internal:5000/a" }],
-    refuses: [[{ image: "a" }, /allowed_registries: registry /], [
-      { image: "eu.internal/a" },
-      /"eu\.internal"/,
-    ]],
+    refuses: [
+      [{ image: "a" }, /allowed_registries: registry /],
+      [{ image: "eu.internal/a" }, /"eu\.internal"/],
+    ],
   },
   "images by digest": {
     rule: { require_image_digest: true },
@@ -86,10 +86,13 @@ const rows: Record<
   "no root of the host": {
     rule: { deny_host_userns: true },
     admits: [{}, { hasHostUsers: false }],
-    refuses: [[{ hasHostUsers: true }, /deny_host_userns: root in the workload would be root on the host/], [
-      { runtime: { name: "example.other.v1" } },
-      /deny_host_userns: runtime "example.other.v1" .* may run without a user namespace/,
-    ]],
+    refuses: [
+      [{ hasHostUsers: true }, /deny_host_userns: root in the workload would be root on the host/],
+      [
+        { runtime: { name: "example.other.v1" } },
+        /deny_host_userns: runtime "example.other.v1" .* may run without a user namespace/,
+      ],
+    ],
   },
   "the default confinement": {
     rule: { deny_security_opt: true },
@@ -140,10 +143,10 @@ const rows: Record<
   "one digest of an image": {
     rule: { required_image_digests: { web: DIGEST } },
     admits: [{ image: `web@${DIGEST}` }, { image: `web:1@${DIGEST}` }, { image: "other:1" }],
-    refuses: [[{ image: "web:1" }, /required_image_digests/], [
-      { image: `web@${OTHER}` },
-      /required for web/,
-    ]],
+    refuses: [
+      [{ image: "web:1" }, /required_image_digests/],
+      [{ image: `web@${OTHER}` }, /required for web/],
+    ],
   },
   "the most vCPUs": {
     rule: { max_cores: 1.5 },

@@ -113,10 +113,10 @@ Deno.test("a permissive policy ranks nodes without violations first", () => {
   const nodes = [candidate({ name: "far", latencyMs: 60 }), candidate({ name: "near", reputation: 0 })];
   const { ranked, refused, request } = evaluate(parse(file), placement(), nodes);
   assert.deepEqual(refused, []);
-  assert.deepEqual(ranked.map(({ node, violations }) => [node.name, violations.length]), [["near", 0], [
-    "far",
-    1,
-  ]]);
+  assert.deepEqual(ranked.map(({ node, violations }) => [node.name, violations.length]), [
+    ["near", 0],
+    ["far", 1],
+  ]);
   assert.equal(ranked[1].violations[0].advisory, true);
   assert.equal(request[0].rule, "permissions.max_cores");
   assert.equal(request[0].advisory, true);

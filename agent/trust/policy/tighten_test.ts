@@ -85,10 +85,10 @@ Deno.test("combined egress rules are the intersection", () => {
     parse({ network: { egress: rules } }).network;
   const both = tightenNetwork(
     egress([{ cidr: "10.0.0.0/8", ports: ["1-100"] }, { cidr: "192.0.2.0/24" }]),
-    egress([{ cidr: "10.1.0.0/16", protocol: "tcp", ports: ["80-443"] }, {
-      cidr: "192.0.2.7",
-      protocol: "icmp",
-    }]),
+    egress([
+      { cidr: "10.1.0.0/16", protocol: "tcp", ports: ["80-443"] },
+      { cidr: "192.0.2.7", protocol: "icmp" },
+    ]),
   );
   assert.deepEqual(both?.egress, [
     { cidr: "10.1.0.0/16", protocol: "tcp", ports: [{ from: 80, to: 100 }] },

@@ -442,9 +442,12 @@ Deno.test("the request in proofs omits arguments, and values of variables and la
   });
   const text = canonicalJson(spec);
   assert(!/secret|hidden/.test(text));
-  assert.deepEqual([spec.env_keys, spec.ports, spec.args, spec.label_keys], [["A", "B"], ["8080:80"], 1, [
-    "team",
-  ]]);
+  assert.deepEqual(
+    [spec.env_keys, spec.ports, spec.args, spec.label_keys],
+    [["A", "B"], ["8080:80"], 1, [
+      "team",
+    ]],
+  );
   assert.notEqual(
     hashOf(spec),
     hashOf(parse({ env: ["B=secret"], args: ["run"], labels: { team: "x" }, name: "web" })),

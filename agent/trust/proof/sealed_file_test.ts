@@ -5,10 +5,10 @@ import { openSealed, PROOFS_FORMAT, sealFile } from "./sealed_file.ts";
 Deno.test("a sealed file is invalid after any byte was changed or cut off", () => {
   const identity = memoryIdentity();
   const sections = [{ claim: memoryIdentity(), lines: ['{"body":1}', '{"body":2}'] }];
-  const file = sealFile({ format: PROOFS_FORMAT, about: { missing: ["x"] }, sections }, {
-    identity,
-    nowMs: 1,
-  });
+  const file = sealFile(
+    { format: PROOFS_FORMAT, about: { missing: ["x"] }, sections },
+    { identity, nowMs: 1 },
+  );
   const opened = openSealed(file);
   assert("sections" in opened);
   assert.deepEqual([opened.about, opened.sections[0].lines], [{ missing: ["x"] }, sections[0].lines]);

@@ -19,12 +19,10 @@ Deno.test("a valid log has a summary", () => {
   const verdict = verify(testLog(identity, 5), { workload: "00000000000a" });
   assert(verdict.result === "VALID");
   const { count, dropped, cpuUs, wallMs } = verdict.summary;
-  assert.deepEqual({ count, dropped, cpuUs, wallMs }, {
-    count: 5,
-    dropped: 0,
-    cpuUs: 80_000_000,
-    wallMs: 240_000,
-  });
+  assert.deepEqual(
+    { count, dropped, cpuUs, wallMs },
+    { count: 5, dropped: 0, cpuUs: 80_000_000, wallMs: 240_000 },
+  );
 });
 
 Deno.test("a log without proofs or key is UNKNOWN", () => {

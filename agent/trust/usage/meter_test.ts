@@ -149,10 +149,10 @@ Deno.test("the time before an upgrade is not counted, and is a gap", async () =>
   bench.nowMs = DAY + 2 * HOUR_MS;
   await bench.prove("blog");
   assert.equal((await bench.totals())[0].runningSeconds, 3_600);
-  const gaps = gapsOf({ id: "1", name: "n1", days: bench.store.days() }, {
-    period: ALWAYS,
-    nowMs: bench.nowMs,
-  });
+  const gaps = gapsOf(
+    { id: "1", name: "n1", days: bench.store.days() },
+    { period: ALWAYS, nowMs: bench.nowMs },
+  );
   assert.deepEqual(gaps.map(({ untilMs }) => untilMs), [DAY + HOUR_MS + 1]);
 });
 

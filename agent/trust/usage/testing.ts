@@ -42,22 +42,25 @@ export function testExport(nodes: NodeIdentity[], options: TestExportOptions): P
     untilMs: period.untilMs,
     reason: "it is down",
   };
-  return exportUsage({ name: "", ...period }, {
-    identity: nodes[0],
-    maxBytes: options.maxBytes,
-    signal: new AbortController().signal,
-    usage: {
-      async read(_query, { onRecords }) {
-        for (const node of nodes) {
-          const records = options.days.map((day) => {
-            const dayMs = FIRST_DAY_MS + day * DAY_MS;
-            const body = { ...busyDay(node.nodeId, { name: "shop", dayMs }), ...options.change };
-            return { body, line: signUsage(body, node) };
-          });
-          await onRecords({ nodeId: node.nodeId, identity: canonicalJson(identityFields(node)), records });
-        }
-        return { period, gaps: options.hasGap ? [create(UsageGapSchema, gap)] : [] };
+  return exportUsage(
+    { name: "", ...period },
+    {
+      identity: nodes[0],
+      maxBytes: options.maxBytes,
+      signal: new AbortController().signal,
+      usage: {
+        async read(_query, { onRecords }) {
+          for (const node of nodes) {
+            const records = options.days.map((day) => {
+              const dayMs = FIRST_DAY_MS + day * DAY_MS;
+              const body = { ...busyDay(node.nodeId, { name: "shop", dayMs }), ...options.change };
+              return { body, line: signUsage(body, node) };
+            });
+            await onRecords({ nodeId: node.nodeId, identity: canonicalJson(identityFields(node)), records });
+          }
+          return { period, gaps: options.hasGap ? [create(UsageGapSchema, gap)] : [] };
+        },
       },
     },
-  });
+  );
 }

@@ -10,12 +10,10 @@ const defaults = healthCheck({ restarts: false }, { args: ["check"] })!.timing;
 function bench(options: { timing?: Partial<typeof defaults>; status?: HealthStatus; ageMs?: number } = {}) {
   const startMs = 5_000;
   const { status = "starting", ageMs = 0 } = options;
-  const schedule = new HealthSchedule({ ...defaults, ...options.timing }, {
-    status,
-    ageMs,
-    nowMs: startMs,
-    random: () => 0.5,
-  });
+  const schedule = new HealthSchedule(
+    { ...defaults, ...options.timing },
+    { status, ageMs, nowMs: startMs, random: () => 0.5 },
+  );
   const at: number[] = [];
   const check = (outcome: CheckResult["outcome"], tookMs = 0) => {
     const nowMs = schedule.nextMs;

@@ -41,10 +41,10 @@ Deno.test("config prints a project without an agent", async (t) => {
       depends_on: { my_db: { condition: "service_started" } },
     });
     assert.deepEqual(my_db.environment, { PASSWORD: "pa$$word", MODE: "0440" });
-    assert.deepEqual([my_db.volumes[1].source, secrets.key.file], [
-      `${directory}/db/key`,
-      `${directory}/db/key`,
-    ]);
+    assert.deepEqual(
+      [my_db.volumes[1].source, secrets.key.file],
+      [`${directory}/db/key`, `${directory}/db/key`],
+    );
     assert.deepEqual(volumes, { data: { name: "shop_data" } });
     await ok("config -o ../whole.yaml");
     assert.deepEqual(JSON.parse(await ok("-f whole.yaml config --format json", root)), JSON.parse(json));

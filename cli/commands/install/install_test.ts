@@ -347,10 +347,11 @@ Deno.test("upgrade refuses a file that is no hypercore, and changes nothing", as
   using machine = new FakeMachine();
   await machine.run(install, { binary: machine.build("1.0.0") });
   for (
-    const [binary, reason] of [["/bin/true", /does not respond/], ["/absent", /No such file/], [
-      "/bin/false",
-      /Cannot use/,
-    ]] as const
+    const [binary, reason] of [
+      ["/bin/true", /does not respond/],
+      ["/absent", /No such file/],
+      ["/bin/false", /Cannot use/],
+    ] as const
   ) {
     const sha256 = existsSync(binary) ? sha256Of(binary) : undefined;
     await assert.rejects(machine.run(upgrade, { binary, sha256 }), reason);

@@ -51,15 +51,18 @@ export async function query(
 ): Promise<void> {
   const payload = await payloadBytes(text, io);
   const api = connectApi(options, io);
-  const stream = api.client(ClusterAdminService).query({
-    name,
-    payload,
-    nodes: options.node ?? [],
-    tags: Object.fromEntries(options.tag ?? []),
-    requestAck: options.ack,
-    relayFactor: options.relayFactor ?? 0,
-    timeoutMs: options.timeout ?? 0,
-  }, { timeoutMs: (options.timeout ?? QUERY_DEFAULT_MS) + QUERY_SLACK_MS });
+  const stream = api.client(ClusterAdminService).query(
+    {
+      name,
+      payload,
+      nodes: options.node ?? [],
+      tags: Object.fromEntries(options.tag ?? []),
+      requestAck: options.ack,
+      relayFactor: options.relayFactor ?? 0,
+      timeoutMs: options.timeout ?? 0,
+    },
+    { timeoutMs: (options.timeout ?? QUERY_DEFAULT_MS) + QUERY_SLACK_MS },
+  );
   const acks: string[] = [];
   const responses: { from: string; payload: string }[] = [];
   try {

@@ -35,10 +35,13 @@ Deno.test("the value of a secret is read from standard input, a file or the term
     stdin: input("hü\x7fallo\r"),
     onRaw: (isRaw) => raw.push(isRaw),
   });
-  assert.deepEqual([typed.err, raw], [
-    'Value of typed: \nSaved the secret "typed". Workloads get this value at their next start.\n',
-    [true, false],
-  ]);
+  assert.deepEqual(
+    [typed.err, raw],
+    ['Value of typed: \nSaved the secret "typed". Workloads get this value at their next start.\n', [
+      true,
+      false,
+    ]],
+  );
   assert.deepEqual(values, [
     ["db", hex("pässword")],
     ["pem", hex("a\nb\n")],
@@ -72,10 +75,10 @@ Deno.test("a registry's password comes from standard input or the terminal", asy
   const piped = ["login", "ghcr.io", "-u", "ann", "--password-stdin", ...at];
   assert.equal((await runCli(piped, { stdin: input("t0ken\n") })).out, "ghcr.io\n");
   const typed = await runCli(["login", "-u", "bob", ...at], { terminal: true, stdin: input("word\r") });
-  assert.deepEqual([typed.out, typed.err], [
-    "docker.io\n",
-    "Password: \nSaved the credentials for docker.io in the cluster.\n",
-  ]);
+  assert.deepEqual(
+    [typed.out, typed.err],
+    ["docker.io\n", "Password: \nSaved the credentials for docker.io in the cluster.\n"],
+  );
   assert.deepEqual(calls, ["ghcr.io ann t0ken", " bob word"]);
   assert.match((await runCli(["login", ...at])).err, /give --username and --password-stdin/);
   assert.match((await runCli(["login", "--password-stdin", ...at])).err, /needs --username/);

@@ -82,9 +82,8 @@ Deno.test("beacon lists the nodes' measurements and the registry's state", async
   assert.deepEqual(n2, ["n2", "no", "-", "-", "-", "0", "0", "0.75", "0.90 of 40", "3", "-", "-"]);
   assert.deepEqual(last, ["registry: disconnected: nobody answers"]);
   const json = JSON.parse((await runCli(["beacon", "--json", "--api", api.address])).out);
-  assert.deepEqual([json.registry, json.beacons[0].node, json.beacons[1].reputation], [
-    "disconnected",
-    "n1",
-    0.75,
-  ]);
+  assert.deepEqual(
+    [json.registry, json.beacons[0].node, json.beacons[1].reputation],
+    ["disconnected", "n1", 0.75],
+  );
 });

@@ -71,10 +71,13 @@ Deno.test("proof verify prints the verdict and exits accordingly", async () => {
   assert.deepEqual([unknown.code, unknown.out], [1, "UNKNOWN: no proof that is kept has this hash\n"]);
   await using bad = await serve(lines.toSpliced(1, 1));
   const invalid = await runCli(["proof", "verify", workload, "--api", bad.address]);
-  assert.deepEqual([invalid.code, invalid.out], [
-    1,
-    `INVALID at proof 3: it is number 3 where 2 was expected\nworkload  ${workload}\nnode      ${identity.nodeId}\n`,
-  ]);
+  assert.deepEqual(
+    [invalid.code, invalid.out],
+    [
+      1,
+      `INVALID at proof 3: it is number 3 where 2 was expected\nworkload  ${workload}\nnode      ${identity.nodeId}\n`,
+    ],
+  );
   const json = await runCli(["proof", "verify", workload, "--json", "--api", bad.address]);
   assert.deepEqual([json.code, JSON.parse(json.out).result, JSON.parse(json.out).badSeq], [1, "INVALID", 3]);
 });
@@ -91,10 +94,11 @@ Deno.test("an exported file is verified without an agent", async () => {
     assert.deepEqual([bare.code, bare.out.split("\n")[0]], [0, "VALID"]);
     assert.match(bare.err, /was not compared with a node you trust/);
     for (
-      const anchor of [["--public-key", identity.publicKey.toBase64()], ["--public-key", "/k.pem"], [
-        "--node-id",
-        identity.nodeId,
-      ]]
+      const anchor of [
+        ["--public-key", identity.publicKey.toBase64()],
+        ["--public-key", "/k.pem"],
+        ["--node-id", identity.nodeId],
+      ]
     ) {
       const { code, err } = await verify(...anchor);
       assert.deepEqual([code, err], [0, ""]);

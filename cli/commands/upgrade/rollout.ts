@@ -39,9 +39,11 @@ export class StopRequest implements Disposable {
   constructor(io: Pick<Io, "onSignal" | "err">) {
     const listener = () => {
       if (this.isRequested || this.current === undefined) this.#controller.abort();
-      else {void io.err(
+      else {
+        void io.err(
           `stopping after ${this.current}; press Ctrl-C again to exit now, and let that node finish on its own\n`,
-        );}
+        );
+      }
       this.isRequested = true;
     };
     this.#removers = (["SIGINT", "SIGTERM"] as const).map((name) => io.onSignal(name, listener));

@@ -162,10 +162,10 @@ Deno.test("a node that somebody else upgrades, or that cannot be asked, is left 
 
 Deno.test("Ctrl-C ends the upgrade after the present node, and a second one at once", async () => {
   for (
-    const [presses, message] of [[1, /interrupted. 1 of 3/], [
-      2,
-      /finishes its upgrade on its own.* 0 of 3/,
-    ]] as const
+    const [presses, message] of [
+      [1, /interrupted. 1 of 3/],
+      [2, /finishes its upgrade on its own.* 0 of 3/],
+    ] as const
   ) {
     const cluster = new FakeCluster();
     cluster.outcomes["upgrade n1"] = () => {

@@ -70,10 +70,10 @@ Deno.test("volumes are listed, and unreachable ones are reported", async () => {
   const list = await runCli(["volume", "list", ...at]);
   assert.match(list.out, /^pg +n1 +db +\/data +5m +in use$/m);
   assert.match(list.out, /^old +n2 +- +- +- +its node is unreachable$/m);
-  assert.deepEqual([list.code, list.err], [
-    1,
-    "hypercore: the volumes of node n3 could not be listed: no answer\n",
-  ]);
+  assert.deepEqual(
+    [list.code, list.err],
+    [1, "hypercore: the volumes of node n3 could not be listed: no answer\n"],
+  );
   const { sizeBytes, usedBy } = JSON.parse((await runCli(["volume", "inspect", "pg", ...at])).out);
   assert.deepEqual([sizeBytes, usedBy], [7, "w1"]);
   assert.match((await runCli(["volume", "inspect", "no", ...at])).err, /Cannot find volume "no"/);
@@ -117,10 +117,10 @@ Deno.test("volumes are backed up and restored, and the new volume is printed", a
     "pg2",
     ...at,
   ]);
-  assert.deepEqual([restored.out, restored.err], [
-    "pg2\n",
-    'Restored the backup of 2026-01-31T12:00:00.000Z as the volume "pg2" on n1.\n',
-  ]);
+  assert.deepEqual(
+    [restored.out, restored.err],
+    ["pg2\n", 'Restored the backup of 2026-01-31T12:00:00.000Z as the volume "pg2" on n1.\n'],
+  );
   assert.equal((await runCli(["volume", "remove", "pg", "--backups", ...at])).out, "pg\n");
   assert.deepEqual(calls, ["create pg ", `restore pg ${atMs + 1_800_000n} pg2`, "remove pg"]);
   assert.match((await runCli(["volume", "restore", "pg", "--at", "tomorrow", ...at])).err, /is not a time/);

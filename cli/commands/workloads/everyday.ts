@@ -36,10 +36,10 @@ export const EVERYDAY_GROUPS: readonly CommandGroup[] = [
 /** Adds `list` and Compose's `ps`. They differ only in that `ps` hides stopped workloads by default. */
 export function addList(parent: Command, io: Io, finish: Finish): void {
   for (
-    const [name, subject] of [["list", "all workloads (containers and microVMs)"], [
-      "ps",
-      "the workloads (containers and microVMs) that have not stopped",
-    ]]
+    const [name, subject] of [
+      ["list", "all workloads (containers and microVMs)"],
+      ["ps", "the workloads (containers and microVMs) that have not stopped"],
+    ]
   ) {
     clientCommand(parent, name).description(`list ${subject}; in a project's directory, only that project's`)
       .argument("[ids...]", "only these services, applications or workloads")

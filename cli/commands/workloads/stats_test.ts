@@ -30,10 +30,10 @@ Deno.test("stats shows the use between two measurements, the busiest workload fi
   });
   const at = ["--api", api.address];
   const once = await runCli(["stats", ...at]);
-  assert.deepEqual([once.code, once.err], [
-    1,
-    "hypercore: the workloads of node n3 could not be measured: no answer\n",
-  ]);
+  assert.deepEqual(
+    [once.code, once.err],
+    [1, "hypercore: the workloads of node n3 could not be measured: no answer\n"],
+  );
   assert.match(
     once.out,
     /^ID .*\nbusy +- +n1 +150\.0 +1\.0 MiB +64\.0 MiB .* 3\nrestarted .* 25\.0 .*\ncalm .* 0\.0 /,

@@ -66,10 +66,12 @@ export const NETWORK_KEYS: KeyReaders = {
   dns(value, { project, template }) {
     for (const item of itemsOf(value)) {
       if (isIPv4(textOf(item)) && template.dns.length < 3) template.dns.push(textOf(item));
-      else {project.notes.detail(
+      else {
+        project.notes.detail(
           item,
           "it has no effect: a service has up to 3 name servers, given by their IPv4 addresses",
-        );}
+        );
+      }
     }
     if (template.dns.length === 0 && itemsOf(value).length > 0) {
       throw invalid(value, "give the IPv4 address of a name server");

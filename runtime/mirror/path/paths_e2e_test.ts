@@ -144,10 +144,10 @@ Deno.test("whatever rules out a path is named, and the volume takes a safe one",
 
   await t.step("a file system that refuses synchronous files", async () => {
     for (
-      const [node, reason] of [[a, /of its node does not support/], [
-        b,
-        /a mirror has .* does not support/,
-      ]] as const
+      const [node, reason] of [
+        [a, /of its node does not support/],
+        [b, /a mirror has .* does not support/],
+      ] as const
     ) {
       await using _ = await moveToTmpfs(node);
       await mountsWith(a, "two-trip", reason);

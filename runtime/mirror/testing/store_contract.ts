@@ -31,11 +31,10 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
     await Deno.writeTextFile(`${dir}/first`, contentOf("first"));
     await primary.mount([]);
     await primary.copyFiles("in", dir).finish(signal);
-    assert.deepEqual([await primary.unmount(), await primary.unmount(), await stampOf(a)], [
-      true,
-      false,
-      undefined,
-    ]);
+    assert.deepEqual(
+      [await primary.unmount(), await primary.unmount(), await stampOf(a)],
+      [true, false, undefined],
+    );
   });
 
   await step("a resync keeps to its rate, and reports its progress", async () => {

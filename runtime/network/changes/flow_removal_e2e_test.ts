@@ -8,10 +8,12 @@ Deno.test("containers that end together share a listing, and lose all their flow
   await using host = await TestHost.create();
   for (const [maxOutputBytes, deletions] of [[undefined, 3], [1, 8]]) {
     for (
-      const [from, to] of [[CLIENT, "192.0.2.1"], ["192.0.2.1", SERVER], [OTHER, "192.0.2.1"], [
-        CLIENT_IPV6,
-        "fd00::9",
-      ]]
+      const [from, to] of [
+        [CLIENT, "192.0.2.1"],
+        ["192.0.2.1", SERVER],
+        [OTHER, "192.0.2.1"],
+        [CLIENT_IPV6, "fd00::9"],
+      ]
     ) {
       await host.run("conntrack", ...`-I -s ${from} -d ${to} -p udp --sport 1 --dport 2 -t 600`.split(" "));
     }

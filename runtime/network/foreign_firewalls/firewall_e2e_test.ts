@@ -31,11 +31,11 @@ const FIREWALLS: Record<string, [script: string, blocks: string]> = {
       set banned { type ipv4_addr; elements = { 203.0.113.9 }; }
       chain wan { tcp dport @open accept; meta l4proto . th dport { tcp . 7946 } accept; }
       ${
-      input(
-        `ct state vmap { established : accept, invalid : drop }; ip saddr @banned drop; meta l4proto ipv6-icmp accept
+        input(
+          `ct state vmap { established : accept, invalid : drop }; ip saddr @banned drop; meta l4proto ipv6-icmp accept
         iifname vmap { "eth0" : jump wan }; iifname "hc-*" accept; limit rate 1/second log; reject`,
-      )
-    }`),
+        )
+      }`),
     "hop all",
   ],
   "rules for some addresses": [
@@ -71,8 +71,8 @@ Deno.test("the blocks of a firewall are what the kernel drops, and the commands 
     `sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1 net.ipv6.conf.default.accept_dad=0
      ip link add eth0 type veth peer name eth0 netns ${peer.name}; ${up("eth0", "192.0.2.1", "2001:db8::1")}
      ip link add hc-v1 type veth peer name eth0 netns ${workload.name}; ${
-      up("hc-v1", "10.9.0.1", "fd00::1")
-    }`,
+       up("hc-v1", "10.9.0.1", "fd00::1")
+     }`,
   );
   for (
     const [host, ipv4, ipv6] of [[peer, "192.0.2.", "2001:db8::"], [workload, "10.9.0.", "fd00::"]] as const
@@ -125,10 +125,10 @@ Deno.test("the blocks of a firewall are what the kernel drops, and the commands 
       assert.deepEqual(await dropped(names), names);
       await sh(node, adviceFor(blocks).flatMap(({ commands }) => commands).join("\n"));
       assert.deepEqual(await dropped([]), []);
-      assert.deepEqual([
-        await read(),
-        await read(true).then((all) => all.filter(({ certainty }) => certainty === "all")),
-      ], [[], []]);
+      assert.deepEqual(
+        [await read(), await read(true).then((all) => all.filter(({ certainty }) => certainty === "all"))],
+        [[], []],
+      );
     });
   }
 });

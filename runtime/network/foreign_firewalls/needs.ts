@@ -251,12 +251,11 @@ export function packetsOf(connection: Connection): { hook: string; packet: Packe
   };
   return [...new Set([connection.port, connection.lastPort])].flatMap((port) => [
     ...passing(client, server, { state: "new", sport: CLIENT_PORT, dport: port || undefined }),
-    ...passing(server, { ...client, via: client.replyVia ?? client.via }, {
-      state: "established",
-      isReply: true,
-      sport: port || undefined,
-      dport: CLIENT_PORT,
-    }),
+    ...passing(
+      server,
+      { ...client, via: client.replyVia ?? client.via },
+      { state: "established", isReply: true, sport: port || undefined, dport: CLIENT_PORT },
+    ),
     // For a connection to a published port, simulate a later packet from the client as well as the first one,
     // because they can match different firewall rules. The first packet is detoured through a veth pair, and
     // so arrives on that interface. Later packets are forwarded directly from the client's interface.

@@ -18,12 +18,15 @@ function closure(
       family,
     })
   );
-  return closedFamilies({ protocol: "tcp", port: 5432, lastPort: 5432, containerPort: 80, ...ports }, {
-    firewall: { chains, nftablesConf: "", uplinks },
-    interfaces,
-    gateway: "10.48.0.1",
-    workload: "10.48.0.2",
-  });
+  return closedFamilies(
+    { protocol: "tcp", port: 5432, lastPort: 5432, containerPort: 80, ...ports },
+    {
+      firewall: { chains, nftablesConf: "", uplinks },
+      interfaces,
+      gateway: "10.48.0.1",
+      workload: "10.48.0.2",
+    },
+  );
 }
 
 Deno.test("a port that is closed for IPv4 is closed for all, but not the reverse", () => {

@@ -18,8 +18,9 @@ const SITE: Site = {
   ports: [{ need: "published", ...PORT }],
 };
 
-const input = (rules: string) =>
-  `nft 'table inet filter { set home { type ipv4_addr; flags interval; elements = { 192.168.7.0/24 }; }
+const input = (
+  rules: string,
+) => `nft 'table inet filter { set home { type ipv4_addr; flags interval; elements = { 192.168.7.0/24 }; }
      chain input { type filter hook input priority 0; ${rules}; }; }'`;
 const IPTABLES_DROPS = "iptables-nft -P INPUT DROP; iptables-nft -A INPUT";
 
@@ -59,10 +60,10 @@ async function setUp() {
     const visitors = Object.entries({ internet: outside, lan: router });
     const states = await Promise.all(
       visitors.map(([origin, { netnsPath }]) =>
-        prober.probe({ host: "192.168.7.5", port: PORT.port }, {
-          netnsPath,
-          timeoutMs: expected.includes(origin) ? 60 : 60_000,
-        })
+        prober.probe(
+          { host: "192.168.7.5", port: PORT.port },
+          { netnsPath, timeoutMs: expected.includes(origin) ? 60 : 60_000 },
+        )
       ),
     );
     return visitors.filter((_, at) => states[at] !== "open").map(([origin]) => origin);
@@ -142,11 +143,10 @@ Deno.test("the comparison with Docker names the visitors whom the kernel treats 
       await sh(node, `nft flush ruleset; ${DOCKER}; ${script}`);
       assert.deepEqual(await dropped(before), before);
       const firewall = await readFirewall({ run: node.runCommand });
-      const { closed, opened } = comparePublishedPort({ ...PORT, containerPort: 80, link }, {
-        ...SITE,
-        firewall,
-        workload: "10.48.0.2",
-      });
+      const { closed, opened } = comparePublishedPort(
+        { ...PORT, containerPort: 80, link },
+        { ...SITE, firewall, workload: "10.48.0.2" },
+      );
       await sh(node, "iptables-nft -t nat -F");
       assert.deepEqual(await dropped(after), after);
       assert.deepEqual(closed.map(({ need }) => need), after.filter((origin) => !before.includes(origin)));

@@ -160,10 +160,15 @@ Deno.test("containers have IPv6 under the same isolation as IPv4", async (t) => 
       [translated[0], GOSSIP],
     ];
     await reaches(host, ...closed, [`${IPV6_GATEWAY}%25${veth}`]);
-    await reaches(a, [NODE_IPV6, PROXY], [NODE_IPV6, ALLOWED], [FAR, MIRROR], [OTHER_NODE], [
-      METADATA_IPV6[0],
-      53,
-    ], [translated[0]]);
+    await reaches(
+      a,
+      [NODE_IPV6, PROXY],
+      [NODE_IPV6, ALLOWED],
+      [FAR, MIRROR],
+      [OTHER_NODE],
+      [METADATA_IPV6[0], 53],
+      [translated[0]],
+    );
     await isCutOff(a, ...closed, [`${IPV6_GATEWAY}%25eth0`], [`${IPV6_GATEWAY}%25eth0`, PROXY]);
   });
 
@@ -192,8 +197,8 @@ link = socket.if_nametoindex("eth0")
 s.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, 255)
 s.sendto(bytes([137]) + bytes(39), ("${IPV6_GATEWAY}", 0, 0, link))
 for source, to in [(each, "${FAR}") for each in ${JSON.stringify(forged)}] + [("${
-      ipv6Of(a.address)
-    }", "ff02::1")]:
+  ipv6Of(a.address)
+}", "ff02::1")]:
     s = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM); s.bind((source, 0, 0, link)); s.sendto(b"x", (to, 9, 0, link))`;
     const passed = async () => {
       await sh(a, `python3 -Ic "$0" eth0`, script);
@@ -238,10 +243,10 @@ for source, to in [(each, "${FAR}") for each in ${JSON.stringify(forged)}] + [("
     const ports = [{ from: 8081, to: 8081 }];
     await set({
       egress: [],
-      egressIpv6: [{ cidr: "2001:db8:99::/48", protocol: "tcp", ports }, {
-        cidr: `${FAR}/128`,
-        protocol: "icmp",
-      }],
+      egressIpv6: [
+        { cidr: "2001:db8:99::/48", protocol: "tcp", ports },
+        { cidr: `${FAR}/128`, protocol: "icmp" },
+      ],
     });
     await reaches(a, [FAR, 8081]);
     await sh(a, `busybox ping -c 1 -W 60 ${FAR}`);

@@ -38,10 +38,13 @@ export function probeRules(
   ranges: { subnet: Subnet; virtualNetwork: string },
 ): { chains: Chain[]; virtualAddress: string } {
   const virtualAddress = ipv4Text(ipv4Number(ranges.virtualNetwork.split("/")[0]) + 1);
-  const own = new PrivateChains().of({
-    networks: [{ members: [address] }],
-    views: [{ containers: [address], targets: [{ address: virtualAddress, container: address }] }],
-  }, { ...ranges, interfaces: new Map([[address, hostInterface]]), isPartial: true });
+  const own = new PrivateChains().of(
+    {
+      networks: [{ members: [address] }],
+      views: [{ containers: [address], targets: [{ address: virtualAddress, container: address }] }],
+    },
+    { ...ranges, interfaces: new Map([[address, hostInterface]]), isPartial: true },
+  );
   const rules = [[hostInterface, TUNNEL_INTERFACE], [TUNNEL_INTERFACE, hostInterface]].map(([from, to]) =>
     `ct state new iifname "${from}" oifname "${to}" tcp dport ${PROBE_PORT} ${ADMIT_PRIVATE}`
   );

@@ -7,8 +7,10 @@ Deno.test("a probe network reaches only itself, and is removed also after a cras
   await using site = await Site.create();
   const prober = new PortProber();
   const networks = site.networks(), neighbor = site.id("neighbor");
-  const traces =
-    async () => [await site.traces(), /probe/.test((await site.host.run("nft", "list tables")).stdout)];
+  const traces = async () => [
+    await site.traces(),
+    /probe/.test((await site.host.run("nft", "list tables")).stdout),
+  ];
   await networks.host.ensureHost();
   {
     const other = await networks.attachments.attach(neighbor);

@@ -207,12 +207,15 @@ export class SleepRules {
 }
 
 function chainsOf(gates: readonly Gate[]): Chain[] {
-  return [{ name: "gates6", sets: gateSets(gates, IPV6), rules: gateRules(IPV6) }, {
-    name: "gates",
-    hook: "type filter hook postrouting priority mangle - 1",
-    sets: gateSets(gates, IPV4),
-    rules: ["meta nfproto ipv6 goto gates6", ...gateRules(IPV4)],
-  }];
+  return [
+    { name: "gates6", sets: gateSets(gates, IPV6), rules: gateRules(IPV6) },
+    {
+      name: "gates",
+      hook: "type filter hook postrouting priority mangle - 1",
+      sets: gateSets(gates, IPV4),
+      rules: ["meta nfproto ipv6 goto gates6", ...gateRules(IPV4)],
+    },
+  ];
 }
 
 function gateSets(gates: readonly Gate[], { ip, suffix, of }: Family): NamedSet[] {

@@ -24,8 +24,9 @@ const PORTS = {
   "published port, service on that node": 8083,
   "HTTP proxy, service on that node": 8084,
 };
-const service = (port: number) =>
-  `{ image: "${IMAGE}", command: "httpd -f -p 80 -h /www", stop_signal: SIGKILL,
+const service = (
+  port: number,
+) => `{ image: "${IMAGE}", command: "httpd -f -p 80 -h /www", stop_signal: SIGKILL,
      ports: ["${port}:80", { published: ${port + 1}, target: 80, app_protocol: http }] }`;
 const COMPOSE = `services:\n  far: ${service(8081)}\n  near: ${service(8083)}\n`;
 

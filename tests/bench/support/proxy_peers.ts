@@ -63,10 +63,12 @@ export async function startNginxNode(
     ? `proxy_pass https://app; proxy_ssl_protocols TLSv1.3; proxy_ssl_verify on;
        proxy_ssl_trusted_certificate ${tls.certFile}; proxy_ssl_name ${HOP_SERVER_NAME};`
     : "proxy_pass http://app;";
-  const servers = [front, ...(hop ? [hop] : [])].map((endpoint) =>
-    `server { ${listen(endpoint)} location / { ${pass} proxy_http_version 1.1; proxy_set_header Connection "";
-       proxy_set_header Host $host; proxy_set_header X-Forwarded-For $remote_addr; } }`
-  );
+  const servers = [front, ...(hop ? [hop] : [])].map((
+    endpoint,
+  ) => `server { ${
+    listen(endpoint)
+  } location / { ${pass} proxy_http_version 1.1; proxy_set_header Connection "";
+       proxy_set_header Host $host; proxy_set_header X-Forwarded-For $remote_addr; } }`);
   const { hostname, port } = front;
   return await startNginx("nginx", {
     dir,

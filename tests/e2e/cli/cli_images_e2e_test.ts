@@ -105,10 +105,10 @@ Deno.test("images are pulled from a registry, loaded, listed and removed", async
       `#!/bin/sh\nfor option; do case $option in --output=*) exec cp -r ${saved} "\${option#*=}";; esac; done\n`;
     await Deno.writeTextFile(`${bin}/podman`, podman, { mode: 0o755 });
     const byPodman = await agent.cli(["image", "push", "test/push:3"], { env });
-    assert.deepEqual([byPodman.out, byPodman.err], [
-      `docker.io/test/push:3 ${next.manifest.digest}\n`,
-      "Uploaded 1 image.\n",
-    ]);
+    assert.deepEqual(
+      [byPodman.out, byPodman.err],
+      [`docker.io/test/push:3 ${next.manifest.digest}\n`, "Uploaded 1 image.\n"],
+    );
     for (const tag of [1, 2, 3]) await agent.ok("image", "rm", `test/push:${tag}`);
   });
   await t.step("errors are reported in one line", async () => {

@@ -10,17 +10,14 @@ export const steps: Steps = async (test, trust) => {
     const commands = [
       [["list"], ["inspect", id], ["node", "list"], ["stats", "--no-stream"], ["beacon"], ["settings"]],
       [["logs", id], ["exec", id, "true"], ["spawn", "--image", IMAGE, "--dry-run"]],
-      [["gossip", "keys", "show"], ["node", "uncordon", "n2"], ["audit"], ["settings", "unset", "hsts"], [
-        "node",
-        "join-token",
-        "create",
-      ], [
-        "token",
-        "create",
-        "eve",
-        "--role",
-        "admin",
-      ]],
+      [
+        ["gossip", "keys", "show"],
+        ["node", "uncordon", "n2"],
+        ["audit"],
+        ["settings", "unset", "hsts"],
+        ["node", "join-token", "create"],
+        ["token", "create", "eve", "--role", "admin"],
+      ],
     ];
     for (const [has, client] of clients.entries()) {
       for (const [needs, lines] of commands.entries()) {

@@ -32,12 +32,10 @@ const PROTECTED = {
   }),
   api: service("api", {
     "x-hypercore": {
-      routes: [{ domain: "club.example", path: "/api", strip: true, allow: [TestLan.address(3)] }, {
-        domain: "club.example",
-        path: "/lan",
-        strip: true,
-        allow: [`${TestLan.address(0)}/24`],
-      }],
+      routes: [
+        { domain: "club.example", path: "/api", strip: true, allow: [TestLan.address(3)] },
+        { domain: "club.example", path: "/lan", strip: true, allow: [`${TestLan.address(0)}/24`] },
+      ],
     },
   }),
 };

@@ -29,11 +29,11 @@ export const steps: Steps = async (test, trust) => {
 
   await test.step("expiry ends open streams, also those that another node serves", async () => {
     const id = await n1.spawn("--image", IMAGE, "--node", "n2", "--", "/bin/sh", "-c", TICKS);
-    const streams = [["exec", id, "sh", "-c", "echo tick; exec sleep 4321"], ["attach", id, "--no-stdin"], [
-      "logs",
-      "-f",
-      id,
-    ]];
+    const streams = [
+      ["exec", id, "sh", "-c", "echo tick; exec sleep 4321"],
+      ["attach", id, "--no-stdin"],
+      ["logs", "-f", id],
+    ];
     let outcomes: Outcome[] = [];
     for (const seconds of LIFETIMES) {
       const token = await n2.ok(

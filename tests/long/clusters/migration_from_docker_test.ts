@@ -115,10 +115,10 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
   });
 
   for (
-    const [phase, after] of [["Docker stops", /stopping Docker's/], [
-      "the rollout runs",
-      /migrate +running/,
-    ]] as const
+    const [phase, after] of [
+      ["Docker stops", /stopping Docker's/],
+      ["the rollout runs", /migrate +running/],
+    ] as const
   ) {
     await t.step(`ctrl-c while ${phase} brings Docker's project back`, async () => {
       const { out } = await shop.terminal(

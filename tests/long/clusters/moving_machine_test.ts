@@ -146,10 +146,11 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
   });
 
   for (
-    const [phase, pattern] of [["the copy", /^copying .*uploads/m], [
-      "the stop",
-      /stopping Docker's project my_blog/,
-    ], ["the first rollout", /^web\.1: /m]] as const
+    const [phase, pattern] of [
+      ["the copy", /^copying .*uploads/m],
+      ["the stop", /stopping Docker's project my_blog/],
+      ["the first rollout", /^web\.1: /m],
+    ] as const
   ) {
     await t.step(`Docker serves again after the command is killed in ${phase}`, async () => {
       const { signal, log } = await runUntil(blog, pattern, { args: MANAGING });

@@ -72,8 +72,8 @@ Deno.test("the guide's script reboots all nodes, and the project is back at its 
   await n1.load(busyboxImage(), "test/box:1");
   const deployed = await n1.terminal(`set -e; mkdir -p /srv/shop/data; cd /srv/shop
     echo '${
-    JSON.stringify({ services: { web: WEB } })
-  }' >compose.yaml; hypercore up --copies 2 --yes </dev/null`);
+      JSON.stringify({ services: { web: WEB } })
+    }' >compose.yaml; hypercore up --copies 2 --yes </dev/null`);
   assert.equal(deployed.code, 0, deployed.out);
   await n1.ok("exec", "shop/web", "sh", "-c", "echo unsynced >/data/rows");
 

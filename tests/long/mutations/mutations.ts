@@ -166,10 +166,10 @@ const OF_AVAILABILITY: Record<string, Mutation> = {
   },
   "a move ends both instances": {
     file: "agent/scheduling/moves/mover.ts",
-    edits: [["!isKept && this.#cluster.generation(workload) !== undefined", "true"], [
-      "remainingNodeId: workload.nodeId,",
-      "",
-    ]],
+    edits: [
+      ["!isKept && this.#cluster.generation(workload) !== undefined", "true"],
+      ["remainingNodeId: workload.nodeId,", ""],
+    ],
     round: [0, "moves of a web server are interrupted"],
     message: /no web server is left/,
   },

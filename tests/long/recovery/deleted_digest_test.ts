@@ -90,7 +90,7 @@ Deno.test("failover and recovery do not depend on a registry's memory", async (t
     await cluster.lan.cut([0], [1, 2, 3, 4, 5]);
     const isMoved = async () =>
       (await listOn(heir)).filter(({ node, status }) => node === heir.name && status === "running").length ===
-        3;
+      3;
     await until("all workloads have failed over", isMoved, LONG_MS);
     assert.deepEqual([await pageOf(heir, "shop/web"), await pageOf(heir, "solo")], ["old shop", "old solo"]);
     await cluster.until("the other node has a spare of each image again", async () => {

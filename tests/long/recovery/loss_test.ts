@@ -163,9 +163,12 @@ Deno.test("node lost continues without two of three nodes, as check has predicte
   await t.step("a second run completes an interrupted one", async () => {
     const plan = await planOf(n1, ["n2", "n3"]);
     const gone = plan.volumes.filter(({ restoreAtMs }) => restoreAtMs === 0n);
-    assert.deepEqual([plan.overridesMajority, plan.volumes.length, gone.map(({ name }) => name)], [true, 3, [
-      "cache",
-    ]]);
+    assert.deepEqual(
+      [plan.overridesMajority, plan.volumes.length, gone.map(({ name }) => name)],
+      [true, 3, [
+        "cache",
+      ]],
+    );
     await assert.rejects(declare(n1, ["n2", "n3"]), /volume "cache" would lose all its data too/);
     const interrupt = new AbortController();
     const request = { nodes: ["n2", "n3"], goneVolumeIds: [gone[0].id] };
@@ -245,10 +248,10 @@ Deno.test("node lost restores the volume of one of two nodes after the other has
   };
   const application = {
     name: "shop",
-    services: [{ name: "db", template }, {
-      name: "files",
-      template: { ...template, mounts: mountsOf("shop_files") },
-    }],
+    services: [
+      { name: "db", template },
+      { name: "files", template: { ...template, mounts: mountsOf("shop_files") } },
+    ],
   };
   await placeOn(n2, nodes, () => Array.fromAsync(clientOf(n2, AppService).deploy({ application })));
   await write(n2, "shop_db", "saved");

@@ -69,10 +69,10 @@ Deno.test("a damaged offsite target is repaired, or its status fails", async (t)
     await run("backup offsite set --keep 3");
     // A backup has two snapshots: that of the volume, and then its description.
     for (
-      const [index, reason] of [[0, /the backup of \S+ lacks a volume/], [
-        1,
-        /earlier backups have disappeared/,
-      ]] as const
+      const [index, reason] of [
+        [0, /the backup of \S+ lacks a volume/],
+        [1, /earlier backups have disappeared/],
+      ] as const
     ) {
       const before = snapshots();
       await run("backup offsite backup");

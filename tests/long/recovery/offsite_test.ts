@@ -202,10 +202,11 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     );
     records.put = put;
     const { at, volumes, running, warnings } = await lab.json(fresh, "backup recover TARGET", `${key}\n`);
-    assert.deepEqual(volumes, [{ name: "shop_db", at }, { name: "shop_web", at: moment }, {
-      name: "texts",
-      at: first,
-    }]);
+    assert.deepEqual(volumes, [
+      { name: "shop_db", at },
+      { name: "shop_web", at: moment },
+      { name: "texts", at: first },
+    ]);
     assert.deepEqual(running, ["single", "shop"]);
     assert.match(warnings[0], /^the backup was incomplete/);
     const texts = await Promise.all(["shop_db", "shop_web", "texts"].map((name) => read(fresh, name)));

@@ -223,12 +223,12 @@ Deno.test("memory use does not depend on the size of a layer", async (t) => {
 async function peakRssOfPull(bench: ImageBench, name: string): Promise<number> {
   const code = `
     import { ContainerdClient } from ${
-    JSON.stringify(import.meta.resolve("../../../runtime/containerd/client.ts"))
-  };
+      JSON.stringify(import.meta.resolve("../../../runtime/containerd/client.ts"))
+    };
     import { ImageStore } from ${JSON.stringify(import.meta.resolve("../../../runtime/image/mod.ts"))};
     await using client = new ContainerdClient(${
-    JSON.stringify({ socket: bench.containerd.socket, namespace: bench.containerd.namespace })
-  });
+      JSON.stringify({ socket: bench.containerd.socket, namespace: bench.containerd.namespace })
+    });
     await using store = new ImageStore({
       client, snapshotter: "${SNAPSHOTTER}", mirrors: {}, insecureRegistries: [], credentials: async () => undefined,
     });

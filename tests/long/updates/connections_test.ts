@@ -38,8 +38,7 @@ try {
   echo $error->getCode() == 2006 ? 'cut' : $error->getMessage();
 }`;
 
-const compose = ({ page, db, order }: { page: number; db: number; order: string }) =>
-  `name: shop
+const compose = ({ page, db, order }: { page: number; db: number; order: string }) => `name: shop
 services:
   caddy:
     image: test/caddy:1

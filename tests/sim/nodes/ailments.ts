@@ -177,10 +177,12 @@ function oneAils(role: keyof Roles, ailment: Ailment): Fault["story"] {
     await world.pass(RETURN_MS);
     if (ailment.isHarmless) {
       assert.deepEqual(await replicasOn(world.machines), before, "a serving replica is moved");
-    } else {assert(
+    } else {
+      assert(
         (await replicasOn(others)).length === before.length,
         "a replica of the site does not return",
-      );}
+      );
+    }
     for (const machine of others) {
       const [members, check] = await Promise.all([machine.run("node list"), machine.run("check --json")]);
       assert(

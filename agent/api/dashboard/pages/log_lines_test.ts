@@ -45,11 +45,10 @@ Deno.test("older lines displace the newest ones", () => {
   const log = new LogLines();
   log.add(encoder.encode(`${"line\n".repeat(MAX_LINES - 1)}newest\n`), WEB);
   log.addOlder([{ ...WEB, text: "oldest" }]);
-  assert.deepEqual([log.lines.length, log.lines[0].text, log.lines.at(-1)!.text], [
-    MAX_LINES,
-    "oldest",
-    "line",
-  ]);
+  assert.deepEqual(
+    [log.lines.length, log.lines[0].text, log.lines.at(-1)!.text],
+    [MAX_LINES, "oldest", "line"],
+  );
 });
 
 Deno.test("an incomplete line is continued only by its own container", () => {

@@ -73,11 +73,10 @@ Deno.test("differences contain only changed parts of the header", () => {
     local([workload("a1")], { capacity: create(CapacitySchema, { milliCpus: 1 }), tags: { zone: "b" } }),
     at(2),
   );
-  assert.deepEqual([tags.sameHeader, tags.state!.tags, tags.state!.node!.name], [
-    false,
-    { zone: "b" },
-    "alpha",
-  ]);
+  assert.deepEqual(
+    [tags.sameHeader, tags.state!.tags, tags.state!.node!.name],
+    [false, { zone: "b" }, "alpha"],
+  );
 });
 
 Deno.test("a difference contains only the changed workload", () => {
@@ -177,11 +176,10 @@ Deno.test("published states contain no secrets, and mark truncated requests", ()
   const [a1, a2, a3, a4, a5, a6] = ["a1", "a2", "a3", "a4", "a5", "a6"].map((id) =>
     own.workloads.get(id)!.state
   );
-  assert.deepEqual([a1.sourceRequest!.env, a1.requestIsCut, a1.reason.length], [
-    ["KEY=***"],
-    true,
-    MAX_REASON_LENGTH,
-  ]);
+  assert.deepEqual(
+    [a1.sourceRequest!.env, a1.requestIsCut, a1.reason.length],
+    [["KEY=***"], true, MAX_REASON_LENGTH],
+  );
   assert.deepEqual([a2.sourceRequest!.constraints, a2.requestIsCut], [[], true]);
   assert.ok(sizeOf(a2) <= MAX_WORKLOAD_BYTES && a2.sourceRequest!.ports[80] === 8080);
   assert.deepEqual(a2.sourceRequest!.publish, publish);

@@ -101,10 +101,10 @@ Deno.test("proofs are included for a limited number of workloads", () => {
   const long = payloads(proven(2, "x".repeat(800)));
   assert.deepEqual(long.map(({ proof }) => proof), [undefined, undefined]);
   const many = payloads(proven(MAX_PROVEN_WORKLOADS + 1));
-  assert.deepEqual([many.length, many.filter(({ proof }) => proof !== undefined).length], [
-    MAX_PROVEN_WORKLOADS + 1,
-    0,
-  ]);
+  assert.deepEqual(
+    [many.length, many.filter(({ proof }) => proof !== undefined).length],
+    [MAX_PROVEN_WORKLOADS + 1, 0],
+  );
 });
 
 Deno.test("fragments contain only the upstream implementation's fields", () => {

@@ -38,16 +38,14 @@ Deno.test("a node whose program fails hands over to one whose program works", ()
 
 Deno.test("of two ingress nodes the later one stays, and of equal ones the lower id", () => {
   const beside = (id: string, term: number) =>
-    elect({ fitness: FITNESS.ready, term: 2 }, {
-      ...ALONE,
-      others: [{ id, term, isLive: true, fitness: FITNESS.ready }],
-    }).kind;
-  assert.deepEqual([beside("a", 1), beside("c", 3), beside("a", 2), beside("c", 2)], [
-    "holder",
-    "none",
-    "none",
-    "holder",
-  ]);
+    elect(
+      { fitness: FITNESS.ready, term: 2 },
+      { ...ALONE, others: [{ id, term, isLive: true, fitness: FITNESS.ready }] },
+    ).kind;
+  assert.deepEqual(
+    [beside("a", 1), beside("c", 3), beside("a", 2), beside("c", 2)],
+    ["holder", "none", "none", "holder"],
+  );
 });
 
 Deno.test("a node whose updates fail takes over for its services only every ten minutes", () => {

@@ -18,11 +18,10 @@ Deno.test("a member's standings are limited, and it can name only addresses", ()
   assert.equal(Object.keys(parsed.standings).length, MAX_FLOATING_ADDRESSES + 1);
   const { term, problem, unreached } = parsed.standings["10.0.0.0"];
   assert.equal(unreached?.length, MAX_UNREACHED);
-  assert.deepEqual([parsed.standings["--yes"], term, problem?.length], [
-    undefined,
-    undefined,
-    MAX_PROBLEM_LENGTH,
-  ]);
+  assert.deepEqual(
+    [parsed.standings["--yes"], term, problem?.length],
+    [undefined, undefined, MAX_PROBLEM_LENGTH],
+  );
 });
 
 Deno.test("the program gets the ingress node first, and drained nodes only if all are", () => {

@@ -42,9 +42,11 @@ function mirrored(scene: Scene, name: string, { mirror = "n2", isInSync = true }
 
 Deno.test("a dead node is the cause of what it explains, and of nothing else", () => {
   const scene = new Scene(3);
-  scene.run("wiki/db.1", {}, {
-    volumes: [mirrored(scene, "a"), mirrored(scene, "b", { mirror: "n3", isInSync: false })],
-  });
+  scene.run(
+    "wiki/db.1",
+    {},
+    { volumes: [mirrored(scene, "a"), mirrored(scene, "b", { mirror: "n3", isInSync: false })] },
+  );
   for (const name of ["shop/web.1", "blog/web.1"]) scene.run(name, {}, { nodeId: "n2" });
   scene.run("blog/crashes.1");
   scene.set(["n2"], { life: "unreachable" });

@@ -20,9 +20,11 @@ Deno.test("check recommends --copies for a volume or directory with one copy", (
   assert.ok(!recommends(({ volumes: [pg] }) => pg.register.mirroring = { ...PLAIN, wanted: 2 }));
   assert.ok(recommends((scene) => {
     scene.workloads.pop();
-    scene.run("shop/web.1", { mounts: [{ type: "bind", source: "/srv/a", pinned: true }] }, {
-      lacksCopies: true,
-    });
+    scene.run(
+      "shop/web.1",
+      { mounts: [{ type: "bind", source: "/srv/a", pinned: true }] },
+      { lacksCopies: true },
+    );
   }));
 });
 

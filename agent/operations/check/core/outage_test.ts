@@ -76,11 +76,10 @@ Deno.test("a workload without a mirror waits for an agent that was stopped", () 
   scene.set(["n1"], { life: "left" });
   const { nodes: [node], workloads: [{ name, application, text }], lacksMajority } = outageOf(scene);
   assert.deepEqual([node.name, node.isStopped, lacksMajority], ["n1", true, false]);
-  assert.deepEqual([name, application, text], [
-    "mail",
-    undefined,
-    "waiting for the agent of n1, and may still run there",
-  ]);
+  assert.deepEqual(
+    [name, application, text],
+    ["mail", undefined, "waiting for the agent of n1, and may still run there"],
+  );
 });
 
 Deno.test("the death of a mirror affects a workload only if it needs that copy", () => {

@@ -55,19 +55,19 @@ Deno.test("after an outage of all nodes, the closest bounds remain", () => {
     new Witness().sees(to, { web: [lost(from, { isUnseen: true })] }).sees(to, {
       web: [replica({ startedAtMs: 400_000n })],
     });
-  const [account] = merged([guess(70, 900), guess(90, 500)], [
-    coverage({ 0: FULL, 70: NONE, 900: FULL }),
-    coverage({ 0: FULL, 90: NONE, 500: FULL }),
-  ]);
+  const [account] = merged(
+    [guess(70, 900), guess(90, 500)],
+    [coverage({ 0: FULL, 70: NONE, 900: FULL }), coverage({ 0: FULL, 90: NONE, 500: FULL })],
+  );
   assert.match(
     account,
     /^90-500 Node n1, which ran "web", went down at this time or later.* for up to 6 min 50 s.$/,
   );
   const witness = new Witness().sees(108, { web: [lost(100)] }).restarts().sees(900, { web: [replica()] });
-  const [seen] = merged([witness, guess(90, 500)], [
-    coverage({ 0: FULL, 120: NONE, 900: FULL }),
-    coverage({ 0: FULL, 90: NONE, 500: FULL }),
-  ]);
+  const [seen] = merged(
+    [witness, guess(90, 500)],
+    [coverage({ 0: FULL, 120: NONE, 900: FULL }), coverage({ 0: FULL, 90: NONE, 500: FULL })],
+  );
   assert.match(seen, /^100-500 .* stopped responding.* for up to 6 min 40 s.$/);
 });
 

@@ -39,25 +39,28 @@ export class Witness {
     services: Record<string, ObservedReplica[] | "stopped">,
     rollout?: Partial<ObservedRollout>,
   ): this {
-    const changed = this.#tracker.observe({
-      subject: "shop",
-      name: "shop",
-      applicationIds: this.applicationIds,
-      services: Object.entries(services).map(([name, replicas]) =>
-        replicas === "stopped"
-          ? { name, replicas: [], others: [], isStopped: true }
-          : { name, replicas, others: [] }
-      ),
-      rollout: {
-        revision: 1,
-        servingRevision: 1,
-        phase: "done",
-        problem: "",
-        isOld: false,
-        isRollingBack: false,
-        ...rollout,
+    const changed = this.#tracker.observe(
+      {
+        subject: "shop",
+        name: "shop",
+        applicationIds: this.applicationIds,
+        services: Object.entries(services).map(([name, replicas]) =>
+          replicas === "stopped"
+            ? { name, replicas: [], others: [], isStopped: true }
+            : { name, replicas, others: [] }
+        ),
+        rollout: {
+          revision: 1,
+          servingRevision: 1,
+          phase: "done",
+          problem: "",
+          isOld: false,
+          isRollingBack: false,
+          ...rollout,
+        },
       },
-    }, { nowMs: atSeconds * 1000, visibility: this.visibility, incidents: this.incidents });
+      { nowMs: atSeconds * 1000, visibility: this.visibility, incidents: this.incidents },
+    );
     const all = [...this.incidents, ...changed].map((each) =>
       [`${topicOf(each)} ${each.startedAtMs}`, each] as const
     );

@@ -24,11 +24,10 @@ Deno.test("a stream is opened with its first data and acknowledged with the firs
     { ...frame, flags: 0, length: 5, content: "again" },
     { ...frame, flags: fin, length: 0, content: "" },
   ]);
-  await peer.send({ type: data, flags: ack, id: 1, content: "hi" }, {
-    type: windowUpdate,
-    flags: fin,
-    id: 1,
-  });
+  await peer.send(
+    { type: data, flags: ack, id: 1, content: "hi" },
+    { type: windowUpdate, flags: fin, id: 1 },
+  );
   assert.equal(await readText(stream), "hi");
   const { id } = session.open().state;
   assert.equal(id, 3);
@@ -39,12 +38,10 @@ Deno.test("a stream of the peer is acknowledged once, by data or a window update
   const worker = new Worker();
   const { peer, accepted } = worker.raw();
   const half = "x".repeat(INITIAL_WINDOW_BYTES / 2);
-  await peer.send({ type: windowUpdate, flags: syn, id: 1, length: 0 }, {
-    type: data,
-    flags: syn,
-    id: 3,
-    content: half,
-  });
+  await peer.send(
+    { type: windowUpdate, flags: syn, id: 1, length: 0 },
+    { type: data, flags: syn, id: 3, content: half },
+  );
   await accepted[0].write(ascii("a"));
   await accepted[0].write(ascii("b"));
   await readText(accepted[1], half.length);
@@ -147,12 +144,10 @@ Deno.test("a stream closed in the middle of a frame does not affect the next fra
 Deno.test("a stream id reused after a reset is a new stream", async () => {
   const worker = new Worker();
   const { peer, session, accepted } = worker.raw();
-  await peer.send({ type: data, flags: syn, id: 1, content: "old" }, {
-    type: data,
-    flags: rst,
-    id: 1,
-    content: "!",
-  });
+  await peer.send(
+    { type: data, flags: syn, id: 1, content: "old" },
+    { type: data, flags: rst, id: 1, content: "!" },
+  );
   await peer.send({ type: data, flags: syn, id: 1, content: "new" });
   await assert.rejects(accepted[0].write(ascii("x")), ConnectionReset);
   accepted[0].close();

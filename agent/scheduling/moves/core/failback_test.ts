@@ -60,9 +60,13 @@ Deno.test("the wait begins only at a home that is wanted, well and in sync", () 
   const group = after(HOME, AWAY);
   assert.equal(awaitedBy(group, AWAY), undefined);
   for (
-    const blocker of [{ isMovedAway: true }, { isCordoned: true }, { isWell: false }, { isInSync: false }, {
-      isIdle: true,
-    }]
+    const blocker of [
+      { isMovedAway: true },
+      { isCordoned: true },
+      { isWell: false },
+      { isInSync: false },
+      { isIdle: true },
+    ]
   ) {
     assert(awaitedBy(group, { ...AWAY, ...blocker }), Object.keys(blocker)[0]);
   }

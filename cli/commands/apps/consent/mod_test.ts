@@ -123,11 +123,14 @@ Deno.test("the builder gets the environment without the variables of Hypercore",
       Promise.resolve(void (printed += new TextDecoder().decode(data as Uint8Array))),
     environment: () => ({ KEY: "marker", HYPERCORE_TOKEN: "marker" }),
   };
-  await buildImage({ image: "x", arguments: [] }, {
-    builder: { program: builder, isBuildah: false },
-    notes: new NotePrinter({ io: fake<Io>({}) }),
-    io,
-    signal: new AbortController().signal,
-  });
+  await buildImage(
+    { image: "x", arguments: [] },
+    {
+      builder: { program: builder, isBuildah: false },
+      notes: new NotePrinter({ io: fake<Io>({}) }),
+      io,
+      signal: new AbortController().signal,
+    },
+  );
   assert.equal(printed, "marker/\n");
 });

@@ -66,12 +66,15 @@ export async function stopUsers(
   await journal.add("stoppedServices", stopped);
   managing.request.application!.sources!.stoppedServices = running;
   const services = users.map(({ name }) => name);
-  const code = await followRollout({
-    api,
-    application,
-    action: `Cannot stop the services of "${application}" that use its directories`,
-    call: (options) => api.client(AppService).stop({ application, services }, options),
-  }, { ...io, out: () => Promise.resolve() });
+  const code = await followRollout(
+    {
+      api,
+      application,
+      action: `Cannot stop the services of "${application}" that use its directories`,
+      call: (options) => api.client(AppService).stop({ application, services }, options),
+    },
+    { ...io, out: () => Promise.resolve() },
+  );
   stopped.isSettled = true;
   await journal.save();
   if (code === exitCode.ok) return;

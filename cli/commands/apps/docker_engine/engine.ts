@@ -138,10 +138,11 @@ export interface FileChange {
 }
 
 /** The meaning of the first letter in each line of `docker container diff`. */
-const CHANGE_KINDS = new Map<string, FileChange["kind"]>([["A", "added"], ["C", "changed"], [
-  "D",
-  "deleted",
-]]);
+const CHANGE_KINDS = new Map<string, FileChange["kind"]>([
+  ["A", "added"],
+  ["C", "changed"],
+  ["D", "deleted"],
+]);
 
 /**
  * A client for the Docker engine. It runs the `docker` CLI, so that the user's contexts and DOCKER_HOST

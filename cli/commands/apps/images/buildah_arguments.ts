@@ -26,9 +26,11 @@ export function buildahArguments(build: ImageBuild): { args: string[]; notes: No
     const cache = rest.shift()!;
     const repository = REPOSITORY.exec(cache)?.[1];
     if (repository !== undefined) args.push(flag, repository);
-    else {note(
+    else {
+      note(
         `${flag} ${cache} is ignored: buildah and podman accept only a repository without a tag as a cache`,
-      );}
+      );
+    }
   }
   const reason = args.includes("--no-cache") ? undefined : whyUncached(build);
   if (reason !== undefined) {

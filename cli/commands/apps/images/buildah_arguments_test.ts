@@ -13,12 +13,15 @@ async function printed(build: Partial<ImageBuild>, isBuildah = true): Promise<st
   let text = "";
   const err = (data: string | Uint8Array) =>
     Promise.resolve(void (text += typeof data === "string" ? data : new TextDecoder().decode(data)));
-  await buildImage({ image: "web", arguments: ["/src"], ...build }, {
-    builder: { program: "/bin/echo", isBuildah },
-    notes: new NotePrinter({ io: fake<Io>({ err }), isVerbose: true }),
-    io: { err, environment: () => ({}) },
-    signal: new AbortController().signal,
-  });
+  await buildImage(
+    { image: "web", arguments: ["/src"], ...build },
+    {
+      builder: { program: "/bin/echo", isBuildah },
+      notes: new NotePrinter({ io: fake<Io>({ err }), isVerbose: true }),
+      io: { err, environment: () => ({}) },
+      signal: new AbortController().signal,
+    },
+  );
   return text;
 }
 

@@ -86,10 +86,12 @@ export function directoriesToManage(
     const reasons = candidates.map((directory) => blockerOf(directory, facts));
     const directory = candidates[reasons.indexOf(undefined)];
     if (directory !== undefined) chosen.add(directory);
-    else {obstacles.set(
+    else {
+      obstacles.set(
         path,
         reasons.at(-1) ?? "it is mounted read-only, and is outside the project directory",
-      );}
+      );
+    }
   }
   const all = [...chosen];
   const folders = all.filter((each) => !all.some((outer) => outer !== each && isWithin(each, outer)));

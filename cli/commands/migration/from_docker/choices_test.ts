@@ -84,10 +84,10 @@ Deno.test("each replica takes the volumes and the host name of one container", a
 
 Deno.test("a volume with a driver or with options is refused", async () => {
   for (
-    const [fields, pattern] of [[{ Driver: "rclone" }, /the driver rclone/], [
-      { Options: { type: "nfs" } },
-      /driver options/,
-    ]] as const
+    const [fields, pattern] of [
+      [{ Driver: "rclone" }, /the driver rclone/],
+      [{ Options: { type: "nfs" } }, /driver options/],
+    ] as const
   ) {
     const volumes = [DATA, dockerVolume("data", fields)];
     assert.match(

@@ -67,9 +67,10 @@ async function discard(
   if (await findApplication(api, application) !== undefined) await noteDiscarded();
   try {
     for await (
-      const { event } of api.client(AppService).remove({ application, onlyIfWithheld: true }, {
-        timeoutMs: 0,
-      })
+      const { event } of api.client(AppService).remove(
+        { application, onlyIfWithheld: true },
+        { timeoutMs: 0 },
+      )
     ) {
       // The event "plan" means that the agent has begun to remove the application, which proves that it
       // existed. Record that in the undo journal now. The earlier check for the application can miss it, if

@@ -13,11 +13,10 @@ Deno.test("routes refine the domains or the URL of a service, or name a domain",
       domains: ["a.test"],
     }),
     api: service({
-      routes: [{ domain: "b.test", path: "/api", strip: true }, {
-        domain: "c.test",
-        exact: true,
-        redirect: "/x",
-      }],
+      routes: [
+        { domain: "b.test", path: "/api", strip: true },
+        { domain: "c.test", exact: true, redirect: "/x" },
+      ],
     }),
     front: service({ domains: ["b.test"] }),
     staging: service({ routes: [{ basic_auth: [ANN] }] }),

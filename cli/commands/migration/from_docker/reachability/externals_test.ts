@@ -41,9 +41,10 @@ Deno.test("an external network is rejected for what rejects one in the file", as
     [{ driver: "macvlan" }, { Driver: "macvlan" }],
     [{ driver_opts: isolation }, { Options: isolation }],
     [{ driver_opts: binding }, { Options: binding }],
-    [{ ipam: { config: [{ subnet: "172.30.0.0/16" }] } }, {
-      IPAM: { Config: [{ Subnet: "172.30.0.0/16" }] },
-    }],
+    [
+      { ipam: { config: [{ subnet: "172.30.0.0/16" }] } },
+      { IPAM: { Config: [{ Subnet: "172.30.0.0/16" }] } },
+    ],
   ];
   for (const [inFile, network] of rows) {
     const problem = await problemOf(EXTERNAL_NETWORK, { network });

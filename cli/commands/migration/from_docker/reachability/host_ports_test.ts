@@ -27,10 +27,11 @@ function planOf(uses: Use[], { rules, ...machine }: Partial<Machine> & { rules?:
 }
 
 Deno.test("the plan offers to allow the ports that a service uses, and lists the others", () => {
-  const uses = [{ ...IN_FILE, ports: [8152] }, { ...IN_FILE, ports: [5432] }, {
-    ...IN_FILE,
-    ports: [51_234],
-  }];
+  const uses = [
+    { ...IN_FILE, ports: [8152] },
+    { ...IN_FILE, ports: [5432] },
+    { ...IN_FILE, ports: [51_234] },
+  ];
   const plan = planOf(uses);
   assert.match(
     plan,
