@@ -1,3 +1,4 @@
+import { membersBelow, UPDATE_ORDER_LEVEL } from "../cluster/core/upgrades.ts";
 import { checkReplacement } from "../scheduling/placement/replacement_check.ts";
 import type { NodeContext } from "../subsystem.ts";
 import { newId } from "../workloads/mod.ts";
@@ -52,6 +53,7 @@ export function openController(
       checkReplacement: (replacement) =>
         checkReplacement({ nodeId, local, network, identity, log }, replacement),
       control: (instance, call): Promise<void> => replicaStops.control(instance, { ...call, signal }),
+      knowsDatabases: () => membersBelow(core, UPDATE_ORDER_LEVEL).length === 0,
       moves,
       states,
       calls: workloadCalls,

@@ -3,7 +3,6 @@ import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { tagOf } from "../../../runtime/lib/error_tags.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
@@ -33,7 +32,7 @@ import type { AbsentPrimary, AppStep } from "../core/situation.ts";
 import { conditionsOf, missesRecords, startsNothing } from "../../cluster/core/liveness/conditions.ts";
 import { mountedImages } from "../../spec/mounted_images.ts";
 import type { WorkloadCalls } from "../replica_calls.ts";
-import { DataWitness } from "./data_witness.ts";
+import { DataWitness, type DataWitnessOptions } from "./data_witness.ts";
 
 /**
  * Maximum interval between two calls of {@linkcode AppsCore.tick}, in milliseconds. Limits the delay until a change of the system
@@ -51,7 +50,7 @@ const LOG_MS = 3_000;
 /** Codes of non-retryable errors. */
 const FINAL: readonly RuntimeError["code"][] = ["invalid", "not-found", "unauthenticated", "denied"];
 
-export interface AppControllerOptions {
+export interface AppControllerOptions extends Pick<DataWitnessOptions, "knowsDatabases" | "log"> {
   nodeId: string;
   nodeName: string;
   store: AppStore;
@@ -73,7 +72,6 @@ export interface AppControllerOptions {
   calls: WorkloadCalls;
   events: Pick<ClusterEvents, "emit">;
   signal: AbortSignal;
-  log: Log;
 }
 
 /** Driver of an {@linkcode AppsCore}: notifies it of changes, and performs the steps that it returns. */
@@ -88,9 +86,9 @@ export class AppController implements Disposable {
     this.#options = options;
     this.#core = new AppsCore({ selfId: options.nodeId, view: options.view });
     this.#witness = new DataWitness({
+      ...options,
       footprintOf: (instance) => options.calls.footprint(instance),
       control: (instance, verb) => this.#control(instance, verb),
-      log: options.log,
     });
     this.#arm(MAX_SLEEP_MS);
   }

@@ -9,6 +9,8 @@ export interface DataWitnessOptions {
   footprintOf(instance: ListedInstance): Promise<Footprint>;
   /** Stops or starts the process of a replica, as the commands `stop` and `start` do. */
   control(instance: ListedInstance, verb: "suspend" | "resume"): Promise<void>;
+  /** Reports whether all members are upgraded. Until then revisions name no databases, so a migration would go unseen. */
+  knowsDatabases(): boolean;
   log: Log;
 }
 
@@ -28,7 +30,9 @@ export class DataWitness {
 
   /** Notes that this node stores the state of a running rollout in place of `before`. */
   noteWrite(application: string, { rollout, before }: { rollout: AppRollout; before?: AppRollout }): void {
-    if (rollout.serving !== "" && rollout.revision !== before?.revision) this.#attempts.set(application, []);
+    if (rollout.revision === before?.revision) return;
+    if (rollout.serving !== "" && this.#options.knowsDatabases()) this.#attempts.set(application, []);
+    else this.forget(application);
   }
 
   forget(application: string): void {

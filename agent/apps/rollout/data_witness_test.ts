@@ -17,11 +17,20 @@ interface Story {
   isCrashing?: boolean;
   isCurrent?: boolean;
   canStop?: boolean;
+  isUpgraded?: boolean;
 }
 
 /** Returns the calls of an inquiry into one replica, followed by the verdict. */
 async function inquire(
-  { answers, attempts = 1, hasBegunHere = true, isCrashing, isCurrent = true, canStop = true }: Story,
+  {
+    answers,
+    attempts = 1,
+    hasBegunHere = true,
+    isCrashing,
+    isCurrent = true,
+    canStop = true,
+    isUpgraded = true,
+  }: Story,
 ): Promise<string> {
   const calls: string[] = [];
   const witness = new DataWitness({
@@ -36,6 +45,7 @@ async function inquire(
       calls.push(verb);
       return canStop ? Promise.resolve() : Promise.reject(new Error("the node is unreachable"));
     },
+    knowsDatabases: () => isUpgraded,
     log: silentLog,
   });
   const rollout = fake<AppRollout>({ revision: "2-b", serving: "1-a" });
@@ -70,4 +80,8 @@ Deno.test("every doubt counts as a change of the data", async () => {
   assert.equal(await inquire({ answers: answers(), isCurrent: false }), "ask suspend ask resume false");
   assert.equal(await inquire({ answers: answers(), hasBegunHere: false }), "false");
   for (const attempts of [0, 2]) assert.equal(await inquire({ answers: answers(), attempts }), "false");
+});
+
+Deno.test("clean files prove nothing while a member of 0.6.0 keeps revisions from naming databases", async () => {
+  assert.equal(await inquire({ answers: [true, true], isUpgraded: false }), "false");
 });
