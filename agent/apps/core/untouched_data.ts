@@ -18,7 +18,7 @@ import { databasesIn, runsSideBySide } from "./update_order.ts";
 
 /** Returns the inquiry into a failed update. Returns undefined if no footprints could settle the question. */
 export function inquiryOf(situation: Situation): Inquiry | undefined {
-  const { application, target, rollout, instances } = situation;
+  const { target, rollout, instances } = situation;
   const names = target.services.map(({ service }) => service.name);
   const clients = names.filter((name) => databasesIn(situation, name).length > 0);
   const databases = [...new Set(clients.flatMap((name) => databasesIn(situation, name)))];
@@ -37,9 +37,6 @@ export function inquiryOf(situation: Situation): Inquiry | undefined {
     const { name } = replica.release.service;
     return !runsSideBySide(target, name) && (clients.includes(name) || canWrite(situation, replica));
   }).map(({ id }) => instances.get(id)!).filter(({ workload }) => !hasEnded(workload));
-  // A client of a database, such as a connection pooler, can pass a connection on.
-  const leading = [...databases, ...clients];
-  const harmless = names.filter((name) => !leading.includes(name)).map((name) => `${application}/${name}`);
   const addresses = [...instances.values()].map(({ workload }) => workload.address);
   const isOutside = (peer: string) =>
     !peer.includes("/") && !isPrivateAddress(peer) && !addresses.includes(peer);
@@ -48,12 +45,13 @@ export function inquiryOf(situation: Situation): Inquiry | undefined {
     toStop,
     isUntouched({ workload }, { areFilesUnchanged, peers }): boolean {
       if (!areFilesUnchanged || databases.length === 0) return areFilesUnchanged;
-      // A public address can be that of a node, whose published port leads back into the application.
+      // Any service can pass a connection on, as a pooler does, also without `depends_on`. A public address can
+      // be that of a node, whose published port leads back into the application.
       const hasWayBack = target.services.some(({ service: { name, template } }) =>
-        leading.includes(name) && name !== workload.sourceRequest!.replica!.service &&
+        name !== workload.sourceRequest!.replica!.service &&
         template.publish.length + Object.keys(template.ports).length > 0
       );
-      return peers?.every((peer) => harmless.includes(peer) || (isOutside(peer) && !hasWayBack)) ?? false;
+      return peers?.every((peer) => isOutside(peer) && !hasWayBack) ?? false;
     },
   };
 }

@@ -56,18 +56,18 @@ Deno.test("no old replica returns after a connection that may lead to its databa
   const site = (tag: string) => ({
     db: DB,
     pool: { image: "pool:v1", dependsOn: ON_DB },
-    cache: { image: "cache:v1" },
+    proxy: { image: "proxy:v1" },
     web: { image: `web:${tag}`, replicas: 2, dependsOn: [{ service: "pool", condition: "started" }] },
   });
   const outcome = (footprint: Footprint) =>
     afterFailure(versions(site), { footprints: { "web:crash": footprint } }).filter((name) =>
       name.startsWith("web")
     );
-  for (const footprint of [UNTOUCHED, connectedTo("shop/cache", "203.0.113.7")]) {
+  for (const footprint of [UNTOUCHED, connectedTo("203.0.113.7")]) {
     assert.deepEqual(outcome(footprint), ["web.1 v1", "web.2 v1"]);
   }
-  for (const peer of ["shop/db", "shop/pool", "other/cache", "/", "192.168.127.5"]) {
-    assert.deepEqual(outcome(connectedTo("shop/cache", peer)), [], peer);
+  for (const peer of ["shop/db", "shop/pool", "shop/proxy", "other/cache", "/", "192.168.127.5"]) {
+    assert.deepEqual(outcome(connectedTo("203.0.113.7", peer)), [], peer);
   }
   assert.deepEqual(outcome({ areFilesUnchanged: true }), [], "the connections are unknown");
 });
