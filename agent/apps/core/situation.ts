@@ -72,7 +72,7 @@ export interface AbsentPrimary {
 /** The new replicas whose footprints decide whether a failed update goes back; see untouched_data.ts. */
 export interface Inquiry {
   replicas: ListedInstance[];
-  /** Those of `replicas` that use data, and must have stopped for their footprints to be final. */
+  /** Those of `replicas` that must have stopped for their footprints to be final. */
   toStop: ListedInstance[];
   isUntouched(instance: ListedInstance, footprint: Footprint): boolean;
 }

@@ -33,9 +33,12 @@ export function inquiryOf(situation: Situation): Inquiry | undefined {
     databases.some((name) => name !== service.name && bypassesNetwork(target, [service.name, name]))
   );
   if (replicas.length < started.length || hasSecretWay) return undefined;
+  // A replica that keeps running could change the data after its footprint was read. Spare only those that
+  // already receive requests, and whose old version does not wait for them.
   const toStop = started.filter((replica) => {
     const { name } = replica.release.service;
-    return !runsSideBySide(target, name) && (clients.includes(name) || canWrite(situation, replica));
+    return !rollout.addedIds.includes(replica.id) ||
+      (!runsSideBySide(target, name) && (clients.includes(name) || canWrite(situation, replica)));
   }).map(({ id }) => instances.get(id)!).filter(({ workload }) => !hasEnded(workload));
   const addresses = [...instances.values()].map(({ workload }) => workload.address);
   const isOutside = (peer: string) =>

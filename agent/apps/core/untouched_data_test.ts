@@ -123,6 +123,27 @@ Deno.test("a job that declares no dependency and keeps its image counts too", ()
   assert.deepEqual(outcome(connectedTo("shop/db")), []);
 });
 
+Deno.test("new replicas that declare no data or have start-first stop before an old image returns", () => {
+  const site = (web: string, other: string) => ({
+    db: DB,
+    seed: { image: `seed:${other}` },
+    api: { image: `api:${other}`, dependsOn: ON_DB },
+    web: { image: `web:${web}`, dependsOn: ON_DB },
+  });
+  const bench = begin([site("v1", "v1"), site("crash", "v2")], {
+    footprints: { "web:crash": UNTOUCHED, "seed:v2": UNTOUCHED, "api:v2": UNTOUCHED },
+    sideBySide: ["api"],
+  });
+  bench.check = () => {
+    if (bench.phase === "failed") assert.deepEqual(bench.running.filter((name) => name.endsWith("v2")), []);
+  };
+  bench.advance(90_000);
+  assert.deepEqual(
+    [bench.phase, bench.running],
+    ["failed", ["api.1 v1", "db.1 v1", "seed.1 v1", "web.1 v1"]],
+  );
+});
+
 Deno.test("a service with start-first always goes back, but its migration holds back the others", () => {
   const site = (web: string, worker: string) => ({
     db: DB,
