@@ -56,6 +56,7 @@ function stepsOf(services: MessageInitShape<typeof ServiceSchema>[], live: strin
       primariesOf: () => [],
       absentPrimary: () => undefined,
       absentNodes: () => [],
+      hasLeft: () => false,
       declaredBy: () => [],
     });
 }
@@ -69,16 +70,20 @@ Deno.test("the nodes of a global service keep their slots while others come and 
 Deno.test("a global service follows a join at once, and an outage after a minute", () => {
   assert.deepEqual(stepsOf([AGENT], ["n1", "n2", "n9"])(1), []);
   assert.deepEqual(stepsOf([AGENT], ["n1", "n2", "n3"])(1), [{ kind: "follow", ids: [] }]);
-  assert.deepEqual([1, UNREACHABLE_MS, UNREACHABLE_MS + 1].map(stepsOf([AGENT], ["n1"])), [[], [], [{
-    kind: "follow",
-    ids: ["r2"],
-  }]]);
+  assert.deepEqual([1, UNREACHABLE_MS, UNREACHABLE_MS + 1].map(stepsOf([AGENT], ["n1"])), [
+    [],
+    [],
+    [{
+      kind: "follow",
+      ids: ["r2"],
+    }],
+  ]);
 });
 
 Deno.test("a network's owner is replaced if it stays apart from a replica that joins it", () => {
-  const steps = stepsOf([{ name: "vpn", template: {} }, {
-    name: "app",
-    template: { networkMode: "service:vpn" },
-  }], ["n1", "n2"]);
+  const steps = stepsOf(
+    [{ name: "vpn", template: {} }, { name: "app", template: { networkMode: "service:vpn" } }],
+    ["n1", "n2"],
+  );
   assert.deepEqual([1, APART_MS, APART_MS + 1].map(steps), [[], [], [{ kind: "replace", ids: ["r1"] }]]);
 });

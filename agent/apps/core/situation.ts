@@ -32,6 +32,8 @@ export interface Situation {
   isKnown(revision: string): boolean;
   isCordoned(nodeId: string): boolean;
   isLive(nodeId: string): boolean;
+  /** Reports whether a node's agent was stopped on purpose, which leaves its containers running. */
+  hasLeft(nodeId: string): boolean;
   liveNodes(): readonly LiveNode[];
   /** Returns the ids of the nodes that have one of these volumes. */
   primariesOf(volumes: readonly string[]): string[];

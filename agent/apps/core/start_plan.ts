@@ -13,6 +13,7 @@ import {
   type SharedData,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
+import { adviseNodeLost } from "../../spec/advice.ts";
 import {
   commonDirectory,
   commonWrites,
@@ -171,12 +172,23 @@ export class StartPlan {
    * cannot start workloads, the volumes fail over to a mirror.
    */
   rollOut(replica: DesiredReplica): void {
-    const { memory, nowMs, isStopped } = this.#situation;
+    const { memory, nowMs, isStopped, hasLeft } = this.#situation;
     // An old replica on an unreachable node may still use a database. It can be stopped once its node is back
-    // or it has failed over.
-    const isAwaited = ({ isLive, workload }: ListedInstance) =>
-      !isLive && !isStopped(workload.id) && !memory.hasHeld(`absent ${workload.id}`, UNREACHABLE_MS, nowMs);
-    if (this.#onSameDatabase(replica).filter(isAwaited).length > 0) return;
+    // or it has failed over. If only the node's agent was stopped, the replica is known to keep running.
+    const absent = this.#onSameDatabase(replica).filter(({ isLive, workload }) =>
+      !isLive && !isStopped(workload.id)
+    );
+    const isAwaited = ({ workload }: ListedInstance) =>
+      !memory.hasHeld(`absent ${workload.id}`, UNREACHABLE_MS, nowMs);
+    if (absent.filter(isAwaited).length > 0) return;
+    const running = absent.find(({ nodeId, workload }) => hasLeft(nodeId) && workload.status === "running");
+    if (running !== undefined) {
+      const reason =
+        `an old replica may still use its database from node "${running.nodeName}", whose agent ` +
+        `is stopped; start that agent or, if the node is off for good, ${adviseNodeLost(running.nodeName)}`;
+      this.refusal = { replica, reason };
+      return;
+    }
     const primary = ailingPrimary(replica.release.service.template, {
       view: this.#situation,
       instances: this.#situation.instances.values(),

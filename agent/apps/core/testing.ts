@@ -191,6 +191,7 @@ export class AppBench implements AppsView {
   liveNodes = (): LiveNode[] => [];
   isCordoned = (nodeId: string) => this.cordoned.has(nodeId);
   isLive = (nodeId: string) => !this.down.has(nodeId);
+  hasLeft = (nodeId: string) => this.left.has(nodeId);
   rank = () => 0;
   declaredBy = (_slotId: string): string[] => [];
   primariesOf = () => this.dataOn === undefined ? [] : [this.dataOn];

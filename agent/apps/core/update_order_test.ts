@@ -74,6 +74,22 @@ Deno.test("an old replica that fails over during the update never meets the new 
   assert.deepEqual([bench.phase, bench.running], ["done", ["db.1 v1", "web.1 v2"]]);
 });
 
+Deno.test("no new image starts while an old replica runs on a node whose agent is stopped", () => {
+  const bench = new AppBench();
+  const site = (tag: string): Services => ({
+    db: { image: "db:v1" },
+    web: { image: `web:${tag}`, ...on("db") },
+  });
+  deploy(bench, site("v1"));
+  Object.assign(bench.replicas()[0], { nodeId: "n2", nodeName: "n2" });
+  bench.left.add("n1");
+  bench.kill("n1");
+  deploy(bench, site("v2"));
+  assert.deepEqual([bench.phase, bench.running], ["failed", ["db.1 v1"]]);
+  assert.match(bench.latest!.value.problem, /an old replica may still use its database from node "n1"/);
+  assert(!bench.log.includes("start web.1 v2"));
+});
+
 Deno.test("with start-first, a service runs throughout on its volume and database, and its worker does not", () => {
   const bench = new AppBench();
   const site = (tag: string): Services => ({

@@ -362,6 +362,7 @@ export class LiveAppsView implements AppsView {
   isStopped = (id: string) => this.#options.core.isStopped(id);
   declaredBy = (slotId: string) => this.#options.volumeRecords.declaredBy(slotId);
   isLive = (nodeId: string) => this.#options.core.unreachable([nodeId]).length === 0;
+  hasLeft = (nodeId: string) => this.#options.core.nodes().find(({ id }) => id === nodeId)?.life === "left";
 
   isCordoned(nodeId: string): boolean {
     return this.#options.core.nodes().find(({ id }) => id === nodeId)?.header?.cordoned === true;
