@@ -4,6 +4,7 @@ import type { CreateOptions } from "../../runtime/engine.ts";
 import { cannot } from "../../runtime/lib/errors.ts";
 import { SHARED_MOUNTS } from "../../runtime/vm/specs.ts";
 import {
+  chosenPaths,
   databaseAt,
   databaseIn,
   databaseInShare,
@@ -61,7 +62,7 @@ export async function servicesOnSameData(
 /** Returns the writable mounts of a request that contain a database on this node, each with the database's name. */
 export async function findDatabases(
   { options: { volumes } }: WorkloadContext,
-  { mounts }: Pick<VmSpawnRequest, "mounts">,
+  { mounts, env }: Pick<VmSpawnRequest, "mounts" | "env">,
 ): Promise<{ name: string; target: string }[]> {
   const found = [];
   for (const { type, source, subpath, target, readOnly } of mounts) {
@@ -70,7 +71,8 @@ export async function findDatabases(
     // A host directory, such as a whole project, may contain the database of another service.
     const includesSubdirectories = isVolume && !isOfManagedDirectory(source);
     const path = posix.join(isVolume ? volumes.dataPath(source) : source, subpath);
-    const database = await databaseIn(path, { includesSubdirectories });
+    let database = await databaseIn(path, { includesSubdirectories });
+    for (const chosen of chosenPaths(target, env)) database ??= await databaseIn(posix.join(path, chosen));
     if (database !== undefined) found.push({ name: database.name, target });
   }
   return found;
@@ -98,7 +100,7 @@ export async function rejectSecondServer(
   { mounts, env, imageRef, replica, job }: VmSpawnRequest,
 ): Promise<Pick<CreateOptions, "checkShare">> {
   const borrowed = mounts.filter(({ source }) => job?.borrowedVolumes.includes(source));
-  const [written] = await findDatabases(context, { mounts: borrowed });
+  const [written] = await findDatabases(context, { mounts: borrowed, env });
   if (written !== undefined) {
     throw cannot("start the scheduled job", "invalid", scheduledWriterReason(written));
   }
@@ -110,7 +112,7 @@ export async function rejectSecondServer(
     return cannot(`start replica ${slot}`, "invalid", reason);
   };
   const shared = mounts.filter(({ target }) => sharedTargets.includes(target));
-  const [found] = await findDatabases(context, { mounts: shared });
+  const [found] = await findDatabases(context, { mounts: shared, env });
   if (found !== undefined) throw refusal(found);
   return {
     async checkShare({ target, path }, signal) {

@@ -44,6 +44,22 @@ Deno.test("an additional replica neither starts nor restarts on a database in a 
   assert.equal((await engine.get(early.id)).status, "stopped");
 });
 
+Deno.test("a database is found in the directory that PGDATA names, whatever its image is called", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
+  const volumes: typeof UNCHECKED_VOLUMES = Object.assign(Object.create(UNCHECKED_VOLUMES), {
+    dataPath: () => dir,
+  });
+  const { manager } = await startManager({ volumes });
+  stack.use(manager);
+  const mounts = [{ type: "volume", source: "tables", target: "/srv" }];
+  const { id } = await manager.spawn(request({ ports: {}, env: ["PGDATA=/srv/18/main"], mounts }));
+  assert.deepEqual(await manager.findDatabaseServers([id]), []);
+  await Deno.mkdir(`${dir}/18/main`, { recursive: true });
+  await Deno.writeTextFile(`${dir}/18/main/PG_VERSION`, "");
+  assert.deepEqual(await manager.findDatabaseServers([id]), [id]);
+});
+
 Deno.test("a scheduled job shares the volumes that it borrows, but writes to no database", async () => {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));

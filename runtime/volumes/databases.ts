@@ -81,12 +81,25 @@ export function databaseAt(
   { env, imageRef }: { env: readonly string[]; imageRef: string },
 ): Database | undefined {
   const path = posix.resolve("/", target);
-  return DATABASES.find(({ targets, variable, keyword }) => {
-    if (!keyword.test(`${target} ${imageRef}`)) return false;
-    const chosen = variable && env.findLast((entry) => entry.startsWith(`${variable}=/`));
-    if (chosen && isWithin(posix.resolve(chosen.slice(chosen.indexOf("=") + 1)), path)) return true;
-    return targets.some((each) => isWithin(path, each));
-  });
+  return DATABASES.find(({ targets, variable, keyword }) =>
+    keyword.test(`${target} ${imageRef}`) &&
+    (chosenPath(target, { variable, env }) !== undefined || targets.some((each) => isWithin(path, each)))
+  );
+}
+
+/** Returns the directories that variables such as PGDATA choose in a mount, relative to the mount's `target`. */
+export function chosenPaths(target: string, env: readonly string[]): string[] {
+  return DATABASES.flatMap(({ variable }) => chosenPath(target, { variable, env }) ?? []);
+}
+
+function chosenPath(
+  target: string,
+  { variable, env }: { variable?: string; env: readonly string[] },
+): string | undefined {
+  const entry = variable && env.findLast((each) => each.startsWith(`${variable}=/`));
+  if (!entry) return undefined;
+  const [root, path] = [target, entry.slice(entry.indexOf("=") + 1)].map((each) => posix.resolve("/", each));
+  return isWithin(path, root) ? posix.relative(root, path) : undefined;
 }
 
 /**
