@@ -9,6 +9,7 @@ import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import type { AppRevision, Service, ServiceChange } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { databaseAt } from "../../../runtime/volumes/databases.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { isRunning } from "../../cluster/core/instances.ts";
 import { membersBelow, UPDATE_ORDER_LEVEL } from "../../cluster/core/upgrades.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { CALL_WAIT_MS } from "../../scheduling/placement/offers.ts";
@@ -52,7 +53,8 @@ export async function findSideBySide(
     const blocked = eager.filter((each) => stateful.includes(each));
     return { databases: [], sideBySide: [], obstacles: new Map(blocked.map(({ name }) => [name, reason])) };
   }
-  const asked = stateful.filter((each) => eager.includes(each) || hasDependents(each.name, services));
+  const both = [...services, ...serving?.services.map(({ service }) => service) ?? []];
+  const asked = stateful.filter((each) => eager.includes(each) || hasDependents(each.name, both));
   const verdicts = await Promise.all(
     asked.map((service) => isDatabase(service, { ...options, application })),
   );
@@ -67,8 +69,9 @@ export async function findSideBySide(
     if (hasImageVolumes(name) || hasOwnMount(service)) {
       return "each replica has a volume or directory of its own";
     }
-    if (before === undefined) return undefined;
-    if (!isDeepStrictEqual(storageOf(before), storageOf(service))) return "its mounts, copies or node change";
+    if (before && !isDeepStrictEqual(storageOf(before), storageOf(service))) {
+      return "its mounts, copies or node change";
+    }
     if (verdicts[asked.indexOf(service)] === undefined) return "its node did not respond";
     const isAccepted = sharedWriteKeys(service).every((key) => target.sharedWrites.includes(key));
     return isAccepted || isDeployed?.(name)
@@ -103,8 +106,10 @@ async function isDatabase(
   const replicas = core.replicas(application)
     .filter(({ workload }) => workload.sourceRequest?.replica?.service === name);
   const instance = replicas.find(({ isLive }) => isLive);
-  if (replicas.length === 0) return serving?.databases.includes(name) ?? false;
-  if (instance === undefined) return undefined;
+  // The volumes of a stopped replica may be unmounted, so its node would find no files.
+  const isDown = !replicas.some(({ workload }) => isRunning(workload));
+  if (isDown && serving?.databases.includes(name)) return true;
+  if (instance === undefined) return replicas.length === 0 ? false : undefined;
   const { nodeId, workload: { id } } = instance;
   try {
     const found = nodeId === ownId
