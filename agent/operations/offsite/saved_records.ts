@@ -194,7 +194,7 @@ async function rollOutAgain(
     // the project directory.
     services: services.map((release) => ({
       ...release,
-      service: { ...release.service, template: awayFromHome(release.service.template) },
+      service: { ...release.service, template: awayFromHome(release.service.template), sentMounts: [] },
     })),
     number: BigInt(number),
     createdAtMs: BigInt(nowMs()),

@@ -32,6 +32,7 @@ Deno.test("a recovered service reads its copies, and still needs its written pat
     services: [{
       service: {
         name: "web",
+        sentMounts: [{ ...bind, source: "/p/keys", target: "/keys", readOnly: true }],
         template: {
           imageRef: "web:1",
           mounts,
@@ -54,6 +55,7 @@ Deno.test("a recovered service reads its copies, and still needs its written pat
   );
   const template = added[0].services[0].service.template;
   assert.deepEqual([...template.mounts, ...template.files].map(({ target }) => target), ["/data", "/conf"]);
+  assert.deepEqual(added[0].services[0].service.sentMounts, []);
 });
 
 Deno.test("a recovery tells root's applications from those that it has copied itself", () => {
