@@ -29,9 +29,10 @@ export interface CurrentFilesOptions {
  * that was stored last. Throws if a reachable node cannot store its edits.
  */
 export async function currentFiles(
-  { id, spec, record }: Workload,
+  workload: Workload,
   { store, core, network, recordSync, storedCopies }: CurrentFilesOptions,
 ): Promise<ContentFile[] | undefined> {
+  const { id, spec, record } = workload;
   if (spec.replica === undefined) return undefined;
   const { application, service } = spec.replica;
   const release = store.desiredReleases(application).find(({ replicaIds }) => replicaIds.includes(id));
@@ -50,7 +51,8 @@ export async function currentFiles(
     }
   }
   const stored = store.templateOf(application, id)?.files ?? [];
-  return record.request.files.map((file) => {
+  // Storing the edits has also changed the request of a replica on this node.
+  return workload.record.request.files.map((file) => {
     const source = copies.find(({ target }) => target === file.target);
     const current = source === undefined ? file : stored.find(({ target }) => target === file.target);
     if (current !== undefined) return current;
