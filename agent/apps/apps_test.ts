@@ -431,6 +431,23 @@ Deno.test("a rollback returns to the last settings that have worked", async () =
   assert.equal(await rollback(), "web:1", "to settings that only lack a service");
 });
 
+Deno.test("a token's rollback makes no node read a path that root has stopped mounting", async () => {
+  for (const client of [undefined, { name: "ci", role: "operate" as const, scope: "shop" }]) {
+    const store = new AppStore(await memoryStore());
+    const changes = changesOf(store);
+    for (const [version, sources] of [["/p/conf", "/p/keys"], ["/p/conf"]].entries()) {
+      const sentMounts = sources.map((source) => ({ type: "bind", source, target: source, home: "n1" }));
+      const web = { name: "web", template: { imageRef: `web:${version}` }, sentMounts };
+      const { revision } = await changes.deploy(application([web]));
+      const done = create(AppRolloutSchema, { revision, phase: "done", serving: revision });
+      await store.putRollout("shop", done, store.rollout("shop")?.value);
+    }
+    await changes.rollback("shop", 1, { client });
+    const { sentMounts } = store.desiredReleases("shop")[0].service;
+    assert.deepEqual(sentMounts.map(({ source }) => source), client ? ["/p/conf"] : ["/p/conf", "/p/keys"]);
+  }
+});
+
 Deno.test("contents of a new application survive the late removal of the earlier one", async () => {
   const [here, there] = [await memoryStore(), await memoryStore()];
   const written: RecordMessage[] = [];

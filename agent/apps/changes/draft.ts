@@ -22,7 +22,7 @@ import { dataNotes } from "../origins/data_notes.ts";
 import type { ImageChoice } from "../versions/image_choice.ts";
 import type { Guarded } from "../origins/mod.ts";
 import { ProjectGuard } from "../home_node/project_guard.ts";
-import { type Author, checkAuthor } from "../validation/token_changes.ts";
+import { type Author, checkAuthor, withoutWithdrawnPaths } from "../validation/token_changes.ts";
 import { homeNodeAfter, type HomeNodeChange } from "../home_node/home_choice.ts";
 import { withHomeTies } from "../home_node/staying_services.ts";
 import type { AppChangesOptions, ApplyOptions, ChangeOptions, Next } from "./types.ts";
@@ -89,6 +89,7 @@ export class Drafter {
     const before = current === undefined ? [] : servicesOf(current);
     const asked = next(current);
     if (client?.scope !== undefined) asked.services = listedAsBefore(asked.services, before);
+    if (!isRoot(client)) asked.services = withoutWithdrawnPaths(asked.services, store.desiredReleases(name));
     const { services, folders: guarded, warnings: dataWarnings } = await this.#guard(name, asked, options);
     const directories = {
       ...guarded,

@@ -3,7 +3,8 @@
  * every write. See docs/trust.md.
  */
 
-import type { AppRecord, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { isDeepStrictEqual } from "node:util";
+import type { AppRecord, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { MountSources } from "../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
 import { isRoot, type Principal } from "../../rpc/principal.ts";
@@ -83,6 +84,23 @@ export function checkReleases(
       service: { application: name, name: service.name, before },
     });
   }
+}
+
+/**
+ * Returns the services of a token's change without the `sentMounts` that the desired revision lacks. After a
+ * rollback, a restart would otherwise read the present content of a host path that root has stopped mounting.
+ */
+export function withoutWithdrawnPaths(
+  services: readonly Service[],
+  desired: readonly ServiceRelease[],
+): Service[] {
+  return services.map((service) => {
+    const allowed = desired.find((each) => each.service.name === service.name)?.service.sentMounts ?? [];
+    const sentMounts = service.sentMounts.filter((mount) =>
+      allowed.some((each) => isDeepStrictEqual(each, mount))
+    );
+    return sentMounts.length === service.sentMounts.length ? service : { ...service, sentMounts };
+  });
 }
 
 /**
