@@ -355,7 +355,9 @@ Deno.test("no files import each other in a cycle, types included", () => {
 Deno.test("no export is used by tests only", () => {
   // Number of occurrences of each name. An export that occurs only once, in its declaration, is unused.
   const uses = new Map<string, number>();
-  for (const { text } of code) {
+  // The generated code, which `code` omits, imports proto/newer_value.ts.
+  const generated = Deno.readTextFileSync(new URL("../proto/gen/hypercore/v1/cover_pb.ts", import.meta.url));
+  for (const { text } of [...code, { text: generated }]) {
     for (const [word] of withoutComments(text).matchAll(/[A-Za-z_$][\w$]*/g)) {
       uses.set(word, (uses.get(word) ?? 0) + 1);
     }
