@@ -8,7 +8,6 @@ import {
 } from "@bufbuild/protobuf";
 import { Code, ConnectError, type Transport } from "@connectrpc/connect";
 import { codeFromHttpStatus, findTrailerError } from "@connectrpc/connect/protocol-grpc";
-import {} from "../../agent/proxy/http2/frames.ts";
 import type { HeaderField } from "../../agent/proxy/http2/hpack.ts";
 import { envelopePrefix, PREFIX_BYTES } from "../../agent/rpc/envelope_prefix.ts";
 import { messageParts } from "../../agent/rpc/message_parts.ts";

@@ -31,7 +31,7 @@ const [CONVERSION_MS, POLL_MS] = [60_000, 50];
 
 export interface AdoptionOptions {
   store: AppStore;
-  core: Pick<ClusterCore, "hasMajority">;
+  core: Pick<ClusterCore, "hasMajority" | "find">;
   view: Pick<ClusterView, "find" | "isSchedule">;
   requests: Pick<RequestFinder, "find">;
   locks: Pick<AppLocks, "take">;
@@ -93,11 +93,17 @@ export class Adoption {
     }
     // The update must replace the workload, which counts as a replica only once its own node says so.
     const endMs = performance.now() + CONVERSION_MS;
-    while (this.#options.view.find(id).workload.sourceRequest?.replica === undefined) {
+    while (this.#isStandalone(id)) {
       if (performance.now() > endMs) throw refuse("its node does not respond");
       await sleep(POLL_MS, options.signal);
     }
     return { application: name, service: name };
+  }
+
+  /** Whether a node still publishes the workload as standalone. Another client's update may have replaced it already. */
+  #isStandalone(id: string): boolean {
+    const found = this.#options.core.find(id);
+    return found.kind === "found" && found.instances[0].workload.sourceRequest?.replica === undefined;
   }
 
   #isDeployed({ application, service }: { application: string; service: string }): boolean {
