@@ -28,8 +28,10 @@ function projectOn(node: TestNode, name: string) {
     cwd,
     define(volumesOf: Record<string, string[]>, keys: object = {}) {
       const healthcheck = { test: ["CMD", "true"], start_interval: "100ms" };
-      const services = Object.entries(volumesOf)
-        .map(([name, volumes]) => [name, { image: `${name}:1`, healthcheck, volumes, ...keys }]);
+      const services = Object.entries(volumesOf).map(([name, volumes]) => [
+        name,
+        { image: `${name}:1`, healthcheck, volumes, ports: name === "web" ? ["80"] : [], ...keys },
+      ]);
       write(`${cwd}/compose.yaml`, JSON.stringify({ services: Object.fromEntries(services) }));
     },
     async cli(line: string, { code = 0, isRoot = true } = {}) {

@@ -263,6 +263,7 @@ Deno.test("the log of a service has the lines of all its containers", async (t) 
     await n1.call("cluster.services.api.ClusterService/Spawn", {
       imageRef: "two:1",
       name: "two",
+      ports: { 8080: 80 }, // so that it keeps running beside its successor
       memory: 64,
       node: "n1",
       health: { test: ["CMD", "true"] },
