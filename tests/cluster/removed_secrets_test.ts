@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
+import { LabelKey } from "../../agent/node/label_key.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { RemovalService } from "../../proto/gen/hypercore/v1/removal_pb.ts";
 import { until } from "../support/until.ts";
@@ -21,6 +22,7 @@ Deno.test("only a node that was removed erases the secrets and their key", async
     parts: { stop: () => void stopped.add(name) },
   }));
   const { nodes, nodes: [n1, n2, n3] } = cluster;
+  for (const { dataDir } of nodes) await (await LabelKey.open(dataDir)).prepare({ team: "shop" });
   await n3.running.records.put("secret/marker", new TextEncoder().encode("marker"), { isSecret: true });
   await untilRecordsAgree(nodes);
   await Deno.writeTextFile(`${n3.dataDir}/notes.txt`, "kept");
