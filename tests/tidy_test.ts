@@ -380,7 +380,7 @@ Deno.test("proxy workers load modules of Node only when they use them", () => {
   assert.deepEqual(eager, []);
 });
 
-Deno.test("HTTP/2 sessions are safe: no file imports node:http2 directly", () => {
+Deno.test("HTTP/2 sessions join their frames: no file imports node:http2 directly", () => {
   const direct = sources.filter(({ text }) => /^import (?!type )[^;]* from "node:http2"/m.test(text));
   assert.deepEqual(direct.map(({ path }) => path), ["runtime/deno/http2.ts"]);
 });

@@ -7,61 +7,15 @@ import { SpentBuffers } from "./spent_buffers.ts";
 interface NativeSession {
   /** Passes bytes from the socket to the HTTP/2 session, which calls its event listeners synchronously. */
   receive(data: Uint8Array): void;
-  /** Writes all pending frames to the socket, by means of {@linkcode getOutgoingChunk}. */
-  sendPending(): void;
   /** Returns the next bytes for the socket; empty if there are none. */
   getOutgoingChunk(): Uint8Array;
   /** Frees the session. */
-  destroy(...args: unknown[]): void;
+  destroy(): void;
 }
 
 const NOTHING = new Uint8Array(0);
 /** Size at which no further frame is added to a write, in bytes. */
 const MAX_WRITE_BYTES = 512 << 10;
-
-/**
- * Patches the prototype of native HTTP/2 sessions to defer the calls that event listeners make while the
- * session is receiving or sending. If a listener closes a session, the session is destroyed once all frames
- * are sent.
- */
-export function deferCalls(prototype: NativeSession): void {
-  const { receive, getOutgoingChunk, destroy } = prototype;
-  /** Sessions that are receiving or sending. */
-  const busy = new WeakSet<NativeSession>();
-  /**
-   * For each HTTP/2 session, a call of `destroy` that is postponed until the session has finished receiving
-   * or sending.
-   */
-  const ended = new WeakMap<NativeSession, () => void>();
-  const run = <T>(session: NativeSession, action: () => T): T => {
-    busy.add(session);
-    try {
-      return action();
-    } finally {
-      busy.delete(session);
-    }
-  };
-  prototype.receive = function (data) {
-    try {
-      run(this, () => receive.call(this, data));
-    } finally {
-      this.sendPending();
-    }
-  };
-  prototype.getOutgoingChunk = function () {
-    if (busy.has(this)) return NOTHING;
-    const chunk = run(this, () => getOutgoingChunk.call(this));
-    if (chunk.length === 0) {
-      ended.get(this)?.();
-      ended.delete(this);
-    }
-    return chunk;
-  };
-  prototype.destroy = function (...args) {
-    if (busy.has(this)) ended.set(this, () => destroy.apply(this, args));
-    else destroy.apply(this, args);
-  };
-}
 
 /**
  * Patches the prototype of native HTTP/2 sessions to move bulk data with less CPU time. It joins pending frames, because
@@ -107,14 +61,9 @@ function nativeSession(): NativeSession {
 const native = nativeSession();
 native.destroy();
 speedUpTransfers(Object.getPrototypeOf(native));
-deferCalls(Object.getPrototypeOf(native));
 
 /**
- * `node:http2` with a workaround, so that event listeners can send data on their session and close it.
- * Importing this module applies the workaround to all sessions of the process, including those of libraries.
- *
- * While nghttp2 receives or sends, it must neither start to send nor be destroyed (denoland/deno#36788). Deno 2.9.11 checks that itself.
- * The workaround also sends pending frames, such as window updates, after each receipt. Remove it only if uploads on a busy
- * machine never stall without it.
+ * `node:http2` with faster transfers. Importing this module changes all sessions of the process, including those of libraries.
+ * Remove when Deno joins frames itself.
  */
 export default http2;

@@ -7,7 +7,7 @@ import { setImmediate } from "node:timers/promises";
 import { seededRandom } from "../../gossip/random.ts";
 import { randomBytes } from "../../tests/support/random.ts";
 import { SEED } from "../../tests/support/seed.ts";
-import http2, { deferCalls } from "./http2.ts";
+import http2 from "./http2.ts";
 import { readWhole } from "./http2_streams.ts";
 
 Deno.test("frames that a listener sends are written after received data is processed", async () => {
@@ -77,51 +77,3 @@ async function downloadAll({ isSlow }: { isSlow: boolean }): Promise<void> {
 Deno.test("joined frames reach a slow reader in order", () => downloadAll({ isSlow: true }));
 
 Deno.test("a session that closes sends all joined frames first", () => downloadAll({ isSlow: false }));
-
-/** Simulates the native handle of a session that has a frame to send. Records writes, the end, and calls while it is busy. */
-class FakeSession {
-  readonly calls: string[] = [];
-  readonly #frames = ["frame"];
-  #isBusy = false;
-
-  /** `listener` is called once, while the session receives or sends. */
-  constructor(private listener: (session: FakeSession) => void) {}
-
-  #run(call: string): void {
-    if (this.#isBusy) this.calls.push(`${call} while busy`);
-    this.#isBusy = true;
-    const { listener } = this;
-    this.listener = () => {};
-    listener(this);
-    this.#isBusy = false;
-  }
-
-  receive(): void {
-    this.#run("receive");
-  }
-
-  getOutgoingChunk(): Uint8Array {
-    this.#run("send");
-    return new TextEncoder().encode(this.#frames.shift());
-  }
-
-  sendPending(): void {
-    while (this.getOutgoingChunk().length > 0) this.calls.push("write");
-  }
-
-  destroy(): void {
-    this.calls.push(this.#isBusy ? "destroy while busy" : "destroy");
-  }
-}
-
-Deno.test("a session that a listener ends is destroyed after its frames are sent", () => {
-  deferCalls(FakeSession.prototype);
-  for (const call of ["receive", "sendPending"] as const) {
-    const session = new FakeSession((session) => {
-      session.sendPending();
-      session.destroy();
-    });
-    session[call]();
-    assert.deepEqual(session.calls, ["write", "destroy"], call);
-  }
-});
