@@ -30,6 +30,10 @@ const { default: program, decoder, settingNames } = await load(
 );
 const { main } = runCommonJs<{ main: SmallMain }>(program, lightModule, {
   timers: LIGHT_TIMERS,
-  packages: { [DECODER]: () => runCommonJs(decoder, lightModule, { timers: LIGHT_TIMERS }) },
+  packages: {
+    [DECODER]: () => runCommonJs(decoder, lightModule, { timers: LIGHT_TIMERS }),
+    // The streams of tar-stream need the event "newListener", which the substitute for Node's class lacks.
+    "events-universal": () => nodeModule("node:events"),
+  },
 });
 Deno.exit(await main(settingNames));

@@ -86,7 +86,8 @@ bundle_commands() {
   for name in everyday simple commands; do
     {
       printf 'export const decoder = %s\nexport const settingNames = %s\nexport default ' "$decoder" "$settings" &&
-        is_command=yes bundle_script "cli/${name/commands/mod}.ts" --external @exodus/bytes/encoding-lite.js --external ../../../agent/agent.ts
+        is_command=yes bundle_script "cli/${name/commands/mod}.ts" --external @exodus/bytes/encoding-lite.js --external events-universal \
+          --external ../../../agent/agent.ts
     } >"$dir/$name.js" || return
   done
 }
