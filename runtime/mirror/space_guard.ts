@@ -19,7 +19,7 @@ import type { Image } from "./image.ts";
 const SCRIPT = /* bash */ `
 exec 2>/dev/null 3<>../errors 4<>errors
 before=$(stat -c %b -- "$1")
-base=$before
+base=$before free=0 floor=0
 measure() {
   tenths=2 waited=0 measured=$written
   taken=$(stat -c %b -- "$1") && level=$(stat -f -c "free = %a * %S, floor = %b * $3 / 1000000 * %S" -- "$1") || return
