@@ -48,6 +48,8 @@ const OF_NODES = [
   "RunVoteService",
   "SettingsPeerService",
   "SingleFileService",
+  "StoredCopyService",
+  "WorkerLeaseService",
   "SuccessorService",
   "TransferService",
   "LossPeerService",

@@ -42,7 +42,7 @@ Deno.test("up keeps the build that serves, unless its user has built a newer one
   let level = 0;
   const deploy = (user: User, image: { imageRef: string; imageDigest?: string }, keepsBuilds = false) => {
     const template = { ...image, env: [`LEVEL=${++level}`], memory: 64, health: { test: ["CMD", "true"] } };
-    const services = [{ name: "web", template }];
+    const services = [{ name: "web", template, startFirst: true }];
     return after(apps.deploy({ application: { name: application, services }, keepsBuilds }, user));
   };
   const up = async (user: User) => {

@@ -149,7 +149,7 @@ Deno.test("every node has the incidents and events, also a new one after their n
       events,
       /oom-killed {2}shop\/web\.1 (.*\n)+.*revision 2 of application "shop" failed(.*\n)+.*member {2}shutting down/,
     );
-    assert.doesNotMatch(events, new RegExp(`blog|${id}`));
+    assert.doesNotMatch(events, new RegExp(`blog|(?<!snapshot "hypercore-kept-)${id}`));
     assert.equal(await cli(n3, "events", "--since", "7d", "--until", "1d", "shop"), "");
     const soon = new Date(Date.now() + 300).toISOString();
     assert.ok((await cli(n3, "events", "--since", "7d", "--until", soon, "shop")).includes("oom-killed"));

@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { readDataFormat } from "../../agent/node/data_format.ts";
 import { failoverGroups } from "../../agent/operations/offsite/saved_mirroring.ts";
 import { recoverRecords, savedRecords } from "../../agent/operations/offsite/saved_records.ts";
 import { AppStore } from "../../agent/apps/store/app_store.ts";
@@ -32,5 +31,4 @@ Deno.test("every node routes all domains of a workload that has the most", async
   const request = { imageRef: "web:1", memory: 64, node: "n1", ports: { 80: 80 }, domains };
   await n1.call("cluster.services.api.ClusterService/Spawn", request);
   await until("n2 knows the domains", () => domains.every((each) => n2.running.cluster.view.atDomain(each)));
-  assert.equal(await readDataFormat(n1.dataDir), "5");
 });

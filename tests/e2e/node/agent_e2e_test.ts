@@ -97,7 +97,7 @@ Deno.test("root in a workload is the node's only on request", async (t) => {
   assert.equal(await Deno.readTextFile(`${files}/0`), "changed\n");
 
   assert.match(await agent.ok("node", "info"), /^userns +on$/m);
-  await until("the data format is 4", async () => await readDataFormat(agent.dataDir) === "4");
+  await until("the data format is 5", async () => await readDataFormat(agent.dataDir) === "5");
 
   await t.step("the agent prints only its log and shuts down gracefully on SIGTERM", async () => {
     await api.call("List", {});
