@@ -48,7 +48,7 @@ function ruleOf(text: string, chains: ReadonlyMap<string, unknown>): Rule[] {
   const plain = text.replace(/"(\\.|[^"\\])*"/g, "text");
   for (
     const [, negation, option, value = "", rest] of plain.matchAll(
-      /(! )?(-\S+)(?: ([^-!]\S*))?((?: [^-!]\S*)*)/g,
+      /(! )?(-\S+)(?: ([^!-]\S*))?((?: [^!-]\S*)*)/g,
     )
   ) {
     if (option === "-j" || option === "-g") {
