@@ -16,7 +16,7 @@ function revision(services: Services, databases: string[] = []): AppRevision {
 /** Finds the lists of `target` while "db" has `status`. Its node sees a database's files only if `hasFiles`. */
 function find(
   [serving, target]: [AppRevision, AppRevision],
-  { status = "running", hasFiles = true } = {},
+  { status = "running" as "running" | "stopped", hasFiles = true } = {},
 ): ReturnType<typeof findSideBySide> {
   const workload = { id: "db", status, sourceRequest: { replica: { service: "db" } } };
   const options = fake<SideBySideOptions>({

@@ -22,7 +22,7 @@ function watch(suspendedIds: string[] = [], stoppedForUpdate: string[] = []) {
 }
 
 Deno.test("an update is an outage only while it leaves a service down for long", () => {
-  const see = watch(), starting = { id: "new", status: "starting" };
+  const see = watch(), starting = { id: "new", status: "starting" as const };
   see(0, { id: "old", status: "running" });
   assert.deepEqual(see(60_000, { id: "old", status: "stopping" }), []);
   assert.deepEqual(see(60_000 + BRIEF_UPDATE_MS - 1, starting), []);

@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import type { Finding } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { TroubleSchema, WebhookSchema } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";

@@ -29,7 +29,12 @@ Deno.test("a register knows which backups have data that restores have replaced"
     const id = `${nowMs}`.padStart(16, "0");
     const { replacements } = volumes;
     using kept = new DisposableStack();
-    const staged = await replacements.stage([{ register: register(), content, atMs }], { id, kept, signal });
+    const staged = await replacements.stage([{ register: register(), content, atMs }], {
+      id,
+      kept,
+      signal,
+      acceptsLowerMinimum: false,
+    });
     const replacement = { id, atMs, volumes: staged };
     await replacements.commit(await replacements.offer(replacement));
     await replacements.finish(replacement, {});

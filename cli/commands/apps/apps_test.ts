@@ -109,7 +109,7 @@ Deno.test("a rollout shows its plan, its progress and its result", async () => {
   const plan = {
     revision: 5n,
     changes: [
-      { service: "db", action: "keep" },
+      { service: "db", action: "keep" as const },
       {
         service: "web",
         action: "update" as const,

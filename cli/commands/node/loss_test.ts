@@ -11,7 +11,7 @@ const LOST = {
   subject: "shop",
   text: "bad",
   remedy: "act",
-  outcome: "lost",
+  outcome: "lost" as const,
   isForecast: true,
 };
 

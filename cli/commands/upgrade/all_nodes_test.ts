@@ -6,7 +6,7 @@ import { runCli } from "../../testing/run_cli.ts";
 const N1 = {
   name: "n1",
   id: "1",
-  status: "alive" as const,
+  status: "alive" as "alive" | "failed",
   verified: true,
   isSelf: true,
   tags: { hc: PROTOCOL_VERSION },

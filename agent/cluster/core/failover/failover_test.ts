@@ -372,7 +372,7 @@ Deno.test("a restarted agent forwards to a mirrored workload until it has the st
 });
 
 Deno.test("a crash-looping agent loses a mirrored workload only if that is down", () => {
-  for (const status of ["running", "backing-off", "completed"]) {
+  for (const status of ["running", "backing-off", "completed"] as const) {
     const bench = cluster([mirrored()]);
     bench.mirrors.idleMs = 0;
     for (let ms = 0; ms < AGENT_GRACE_MS + 20_000; ms += 10_000) {

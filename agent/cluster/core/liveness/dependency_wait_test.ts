@@ -54,7 +54,7 @@ Deno.test("rule 4i: a replica fails over once its dependency meets the condition
     { health: "healthy" as const },
     { status: "completed" as const },
   ];
-  for (const [condition, metAt] of Object.entries({ started: 1, healthy: 2, completed: 3 })) {
+  for (const [condition, metAt] of [["started", 1], ["healthy", 2], ["completed", 3]] as const) {
     const { run, fail, startsWithin } = shop({ a: [replica("db"), replica("web")] }, condition);
     fail("a");
     assert(!startsWithin(SOON_MS));

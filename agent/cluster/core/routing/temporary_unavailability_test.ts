@@ -183,5 +183,5 @@ Deno.test("a replica that an update halts after its failover returns only with a
   };
   shop.runOn("c", web("old", { generation }));
   shop.kill("b");
-  assert.deepEqual(["rolling", "failed"].map(isRescheduledIn), [false, true]);
+  assert.deepEqual((["rolling", "failed"] as const).map(isRescheduledIn), [false, true]);
 });

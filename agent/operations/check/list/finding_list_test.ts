@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { AppStateSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { type Finding, LossPeerService } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { LossPeerService } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { silentLog } from "../../../../runtime/lib/log.ts";
 import { divergedName } from "../../../../runtime/volumes/names.ts";
 import { fake, fakeClients } from "../../../../tests/support/fake.ts";
