@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { SPARE_CANDIDATES } from "../../storage/images/spare_candidates.ts";
 import { LossPeerService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { fake, fakeClients } from "../../../tests/support/fake.ts";
 import { MAX_SAMPLED_NODES } from "../connectivity/own_network.ts";
@@ -55,6 +56,10 @@ Deno.test("the check of a thousand nodes does bounded work, and says what it has
   assert.deepEqual([count.probes, count.ports, count.evaluations], [1_000, 4_000, MAX_JUDGED / 1_000]);
   assert(count.looks < 50_000, `${count.looks}`);
   assert.deepEqual((await check.of("solo9999", signal)).findings.map(({ outcome }) => outcome), ["returns"]);
-  assert.equal(count.probes, 1_001, "one workload needs only the node with the spare of its image");
+  assert.equal(
+    count.probes,
+    1_001 + SPARE_CANDIDATES,
+    "one workload needs only the nodes that may have its image",
+  );
   assert.deepEqual([count.senders, count.firewalls], [MAX_SAMPLED_NODES, 2 * MAX_SAMPLED_NODES]);
 });

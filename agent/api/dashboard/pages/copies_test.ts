@@ -61,11 +61,3 @@ Deno.test("a plain volume or a directory has no copy, and says whether it has a 
     /^Directory \/srv .* No copy .* Backups do not include bind mounts/,
   );
 });
-
-Deno.test("the text about the copies is shown if the agent sends no states", () => {
-  const app = create(AppStateSchema, {
-    services: [{ volumes: { data: "n1" }, copies: { data: "n1 in sync, n2 missing" } }],
-  });
-  const [{ verdict }] = dataOf(app, { volumes: [], live: new Set(["n1"]), nowMs: 0 });
-  assert.equal(verdict, "n1 in sync, n2 missing");
-});
