@@ -277,7 +277,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   stack.use(watchResolvers());
   // At shutdown, stop the periodic garbage collection first, but wait for it to finish only after the node
   // has closed. The node's background work would slow down the collection's last step.
-  stack.defer(afterNode.use(collectPeriodically(engine, log)).stop);
+  afterNode.defer(stack.use(collectPeriodically(engine, log)).stop);
   if (config.insecure) log.warn("the API requires no token: every client that reaches it controls this node");
   log.info("ready", {
     node: identity.nodeId,

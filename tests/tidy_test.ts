@@ -262,6 +262,21 @@ Deno.test("no file has a forbidden import", () => {
   assert.deepEqual(wrong, []);
 });
 
+Deno.test("the periodic jobs of the agent and the runtime use repeat", () => {
+  const timers = code.filter(({ path, text }) =>
+    /^(agent|runtime)\//.test(path) && text.includes("setInterval(")
+  );
+  assert.deepEqual(timers.map(({ path }) => path).sort(), [
+    "agent/api/dashboard/components/use_fetched.ts", // runs in the browser
+    // These four are the timeouts and retries of requests.
+    "agent/proxy/io/deadlines.ts",
+    "agent/proxy/routing/waiting.ts",
+    "agent/proxy/rpc/reply_timeout.ts",
+    "runtime/image/retry.ts",
+    "runtime/kernel/open_file_cache.ts", // must not keep the process alive
+  ]);
+});
+
 Deno.test("imports inside agent/ follow the order of subsystems and features", () => {
   const wrong = code.flatMap(({ path, text }) =>
     imports(path, text).filter((target) => isUpward(path, target)).map((target) =>

@@ -1,3 +1,5 @@
+import { type Loop, repeat } from "../../runtime/lib/repeat.ts";
+
 /** How often the credentials of open calls are checked again, in milliseconds. */
 export const RECHECK_MS = 1_000;
 
@@ -15,7 +17,7 @@ export interface OpenCall extends Disposable {
 export class OpenCalls {
   /** The open calls, by client name. */
   readonly #calls = new Map<string, Set<{ isValid: () => boolean; access: AbortController }>>();
-  #timer: ReturnType<typeof setInterval> | undefined;
+  #checks: Loop | undefined;
 
   /**
    * Registers a call of the client `name`. `isValid` reports whether the client's credentials are still
@@ -24,14 +26,14 @@ export class OpenCalls {
   hold(name: string, isValid: () => boolean): OpenCall {
     const call = { isValid, access: new AbortController() };
     const calls = this.#calls.getOrInsert(name, new Set()).add(call);
-    this.#timer ??= setInterval(() => this.check(), RECHECK_MS);
+    this.#checks ??= repeat(() => this.check(), { everyMs: RECHECK_MS });
     return {
       ended: call.access.signal,
       [Symbol.dispose]: () => {
         if (calls.delete(call) && calls.size === 0) this.#calls.delete(name);
         if (this.#calls.size > 0) return;
-        clearInterval(this.#timer);
-        this.#timer = undefined;
+        this.#checks?.[Symbol.dispose]();
+        this.#checks = undefined;
       },
     };
   }

@@ -1,3 +1,4 @@
+import { repeat } from "../../runtime/lib/repeat.ts";
 import type { Calls } from "../calls/mod.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";
 import { SecretRecords } from "../cluster/secrets/secret_records.ts";
@@ -108,7 +109,7 @@ export function openParts({ config, settings, nodeId, log }: NodeContext, option
     nowMs,
     log,
   });
-  cluster.afterLeave.adopt(setInterval(() => void imageUpdates.check(signal), IMAGE_CHECK_MS), clearInterval);
+  cluster.afterLeave.use(repeat(() => imageUpdates.check(signal), { pauseMs: IMAGE_CHECK_MS }));
   const hasBackups = (name: string) => appVolumes.used(name).some(({ id }) => backupRecords.hasKey(id));
   const appStates = new AppStates({ store, core, volumeRecords, urls, imageChoice, hasBackups });
   const homes = new AppHomeNodes({

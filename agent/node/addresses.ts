@@ -4,7 +4,7 @@ import { isLoopback } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { AddressEvents } from "../../runtime/network/address_events.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import { everyTick } from "../../runtime/lib/ticks.ts";
+import { repeat } from "../../runtime/lib/repeat.ts";
 import {
   type AddressHistory,
   lastingAddress,
@@ -167,9 +167,9 @@ export class NodeAddresses implements AsyncDisposable {
       }
     };
     check();
-    return everyTick(POLL_MS, () => {
+    return repeat(() => {
       if ((this.#events?.changed(this.#assigned) ?? true) || this.#own?.isLost) check();
-    });
+    }, { everyMs: POLL_MS });
   }
 
   /**

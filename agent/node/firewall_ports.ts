@@ -1,7 +1,7 @@
 import type { Allowlist } from "../../runtime/access/allowlist.ts";
 import { formatAddress, parseAddress } from "../../runtime/lib/ip_address.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { everyTick } from "../../runtime/lib/ticks.ts";
+import { repeat } from "../../runtime/lib/repeat.ts";
 import type { HostNetwork } from "../../runtime/network/host_network.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
 import { TAG } from "../cluster/core/tags.ts";
@@ -72,7 +72,7 @@ export class FirewallPorts {
    */
   follow(allowlist: Pick<Allowlist, "ports">): Disposable {
     this.#allowedPorts = allowlist.ports();
-    return everyTick(ALLOWLIST_POLL_MS, () => {
+    return repeat(() => {
       const earlier = this.#allowedPorts;
       try {
         this.#allowedPorts = allowlist.ports();
@@ -80,7 +80,7 @@ export class FirewallPorts {
         this.#options.log.warn("cannot read which ports the node allows", { error: String(error) });
       }
       if (earlier.join() !== this.#allowedPorts.join()) this.#update();
-    });
+    }, { everyMs: ALLOWLIST_POLL_MS });
   }
 
   #update(): void {

@@ -11,6 +11,7 @@ import type { Reclaim } from "../../runtime/kernel/disk_level.ts";
 import { Allowlist } from "../../runtime/access/allowlist.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
 import { onFailure } from "../../runtime/lib/log.ts";
+import { repeat } from "../../runtime/lib/repeat.ts";
 import type { BlockStore } from "../../runtime/mirror/contract.ts";
 import { ManagedDirectoryStore } from "../../runtime/managed_directories/store.ts";
 import { blockManagedDirectories } from "../../runtime/managed_directories/transitions.ts";
@@ -332,11 +333,9 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
       };
     },
     collectGarbage({ everyMs, makeSpace }) {
-      const timer = setInterval(() => {
-        volumes.removeAbandonedCopies().catch(onFailure(log).warn("cannot delete expired copies of volumes"));
-        void makeSpace().then(() => sharedImages.garbage.collect());
-      }, everyMs);
-      stack.adopt(timer, clearInterval);
+      const onError = onFailure(log).warn("cannot delete expired copies of volumes");
+      stack.use(repeat(() => volumes.removeAbandonedCopies(), { pauseMs: everyMs, onError }));
+      stack.use(repeat(() => makeSpace().then(() => sharedImages.garbage.collect()), { pauseMs: everyMs }));
     },
     beginShutdown: () => mirrors.beginShutdown(),
     async shutDown() {

@@ -12,7 +12,7 @@ import {
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { cannot, reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
-import { untilTickMs } from "../../runtime/lib/ticks.ts";
+import { untilTickMs } from "../../runtime/lib/repeat.ts";
 import type { Supervisor } from "./supervisor.ts";
 import type { WorkloadContext } from "./context.ts";
 import { DiskGuard } from "./disk_guard.ts";

@@ -1,5 +1,6 @@
 import type { ContainerdClient } from "../containerd/client.ts";
 import { helperEnvironment, killChild } from "../lib/command.ts";
+import { type Loop, repeat } from "../lib/repeat.ts";
 
 /**
  * Interval between the agent's heartbeats to the helper processes that resume paused containers if the agent
@@ -79,7 +80,7 @@ function sendHeartbeats(pipe: WritableStream<Uint8Array>): AsyncDisposable {
   const writer = pipe.getWriter();
   const beat = new TextEncoder().encode(".");
   // Stop when a write fails: the pipe breaks when the cleanup process has exited.
-  const stop = () => clearInterval(timer);
-  const timer = setInterval(() => writer.write(beat).catch(stop), HEARTBEAT_MS);
+  const stop = () => beats[Symbol.dispose]();
+  const beats: Loop = repeat(() => writer.write(beat), { everyMs: HEARTBEAT_MS, onError: stop });
   return { [Symbol.asyncDispose]: () => writer.close().then(stop, stop) };
 }

@@ -19,29 +19,20 @@ export function watchResolvers(
   renew: (host: HostResolvers, signal: AbortSignal) => Promise<void>,
   log: Log,
 ): AsyncDisposable {
-  const closing = new AbortController();
-  const run = async () => {
-    let applied = "";
-    let problem = "";
-    const onError = (error: unknown) => {
-      const reason = reasonOf(error);
-      if (reason !== problem) log.warn("cannot update the resolv.conf of workloads", { reason });
-      problem = reason;
-    };
-    await repeat(async () => {
-      const host = await readHostResolvers();
-      const current = JSON.stringify(host);
-      if (current !== applied) await renew(host, closing.signal);
-      [applied, problem] = [current, ""];
-    }, { everyMs: POLL_MS, isAligned: true, waitsFirst: true, onError, signal: closing.signal });
+  let applied = "";
+  let problem = "";
+  const onError = (error: unknown) => {
+    const reason = reasonOf(error);
+    if (reason !== problem) log.warn("cannot update the resolv.conf of workloads", { reason });
+    problem = reason;
   };
-  const running = run();
-  return {
-    async [Symbol.asyncDispose]() {
-      closing.abort();
-      await running;
-    },
-  };
+  const loop = repeat(async ({ signal }) => {
+    const host = await readHostResolvers();
+    const current = JSON.stringify(host);
+    if (current !== applied) await renew(host, signal);
+    [applied, problem] = [current, ""];
+  }, { everyMs: POLL_MS, onError });
+  return { [Symbol.asyncDispose]: loop.stop };
 }
 
 /**

@@ -2,6 +2,7 @@ import { existsSync, statSync } from "node:fs";
 import { runCommand } from "../lib/command.ts";
 import { isDiskFull, reasonOf } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
+import { repeat } from "../lib/repeat.ts";
 import { HostSpecBuilder, type HostSpecBuilderOptions } from "../oci/mod.ts";
 import { inUserNamespace } from "../userns/oci_spec.ts";
 import { FIRST_HOST_ID, IDS_PER_CONTAINER } from "../userns/id_ranges.ts";
@@ -55,7 +56,7 @@ export class RuntimeCheck implements AsyncDisposable {
   readonly #options: RuntimeCheckOptions;
   readonly #stopped = new AbortController();
   #onResult?: (failure: string | undefined) => void;
-  #timer?: ReturnType<typeof setInterval>;
+  #isStarted = false;
   #running?: Promise<void>;
   /** Device, inode and change time of the OCI runtime's executable at the last check. */
   #checked = "";
@@ -70,9 +71,9 @@ export class RuntimeCheck implements AsyncDisposable {
    */
   start(onResult?: (failure: string | undefined) => void): void {
     this.#onResult = onResult;
-    this.#timer = setInterval(() => {
-      if (this.failure !== undefined || this.#identity() !== this.#checked) void this.repeat();
-    }, INTERVAL_MS);
+    this.#isStarted = true;
+    const isDue = () => this.failure !== undefined || this.#identity() !== this.#checked;
+    repeat(() => isDue() && this.repeat(), { everyMs: INTERVAL_MS, signal: this.#stopped.signal });
     void this.repeat();
   }
 
@@ -81,13 +82,12 @@ export class RuntimeCheck implements AsyncDisposable {
    * before {@linkcode start}. Never rejects.
    */
   repeat(): Promise<void> {
-    if (this.#timer === undefined) return Promise.resolve();
+    if (!this.#isStarted) return Promise.resolve();
     return this.#running ??= this.#check().finally(() => this.#running = undefined);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    clearInterval(this.#timer);
-    this.#timer = undefined;
+    this.#isStarted = false;
     this.#stopped.abort();
     await this.#running;
   }

@@ -8,9 +8,10 @@ import { sleep } from "../lib/async.ts";
 import { backoffMs } from "../lib/backoff.ts";
 import { signalProcess } from "../lib/command.ts";
 import { cannot, reasonOf } from "../lib/errors.ts";
-import type { Log } from "../lib/log.ts";
+import { type Log, onFailure } from "../lib/log.ts";
 import { ContainerdClient } from "./client.ts";
 import { makeDirectory, writeAtomically } from "../lib/files.ts";
+import { repeat } from "../lib/repeat.ts";
 import { type ContainerdProcess, PrivateContainerd, readIfThere } from "./private_containerd.ts";
 import { moveToCgroup, removeIfEmpty } from "./shim_cgroup.ts";
 import { probe, waitUntilReady } from "./retries.ts";
@@ -214,32 +215,25 @@ export class ContainerdSupervisor implements AsyncDisposable {
    */
   async #supervise(first: ContainerdProcess): Promise<void> {
     const { log } = this.#options;
-    const bounding = setInterval(() => {
-      this.#private.boundLog().catch((error) =>
-        log.warn("cannot truncate containerd's log", { error: String(error) })
-      );
-    }, LOG_CHECK_MS);
+    const onError = onFailure(log).warn("cannot truncate containerd's log");
+    using _bounding = repeat(() => this.#private.boundLog(), { everyMs: LOG_CHECK_MS, onError });
     const { signal } = this.#stopped;
     const stopped = new Promise<void>((resolve) => signal.addEventListener("abort", () => resolve()));
-    try {
-      let process: ContainerdProcess | undefined = first;
-      let startedMs = performance.now();
-      for (let retries = 0;; retries++) {
-        await Promise.race([process?.ended, stopped]);
-        if (signal.aborted) return;
-        if (performance.now() - startedMs > STEADY_MS) retries = 0;
-        const pauseMs = backoffMs(retries, RESTART_BACKOFF);
-        log.warn("containerd exited, restarting it", { pid: process?.pid, pauseMs });
-        await sleep(pauseMs, signal).catch(() => {});
-        if (signal.aborted) return;
-        startedMs = performance.now();
-        this.#restarts++;
-        this.#isRestarting = true;
-        process = await this.#restart();
-        this.#isRestarting = false;
-      }
-    } finally {
-      clearInterval(bounding);
+    let process: ContainerdProcess | undefined = first;
+    let startedMs = performance.now();
+    for (let retries = 0;; retries++) {
+      await Promise.race([process?.ended, stopped]);
+      if (signal.aborted) return;
+      if (performance.now() - startedMs > STEADY_MS) retries = 0;
+      const pauseMs = backoffMs(retries, RESTART_BACKOFF);
+      log.warn("containerd exited, restarting it", { pid: process?.pid, pauseMs });
+      await sleep(pauseMs, signal).catch(() => {});
+      if (signal.aborted) return;
+      startedMs = performance.now();
+      this.#restarts++;
+      this.#isRestarting = true;
+      process = await this.#restart();
+      this.#isRestarting = false;
     }
   }
 

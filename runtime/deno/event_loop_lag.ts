@@ -1,4 +1,4 @@
-import { everyTick } from "../lib/ticks.ts";
+import { repeat } from "../lib/repeat.ts";
 
 /**
  * Interval between samples of the event loop's lag, in milliseconds. Each sample wakes the thread, so 50 per
@@ -15,7 +15,7 @@ export const MAX_LAG_SAMPLES = 1_200;
  * when tools/upstream-bugs/deno-event-loop-delay-blind.sh fails.
  */
 export class EventLoopLag implements Disposable {
-  readonly #ticks = everyTick(SAMPLE_MS, (lagMs) => this.record(lagMs));
+  readonly #ticks = repeat(({ lateMs }) => this.record(lateMs), { everyMs: SAMPLE_MS });
   readonly #lagsMs: number[] = [];
 
   /** Records one sample: how late the timer fired, in milliseconds. */

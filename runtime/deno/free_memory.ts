@@ -1,5 +1,6 @@
 import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
+import { repeat } from "../lib/repeat.ts";
 import { libc } from "./c_library.ts";
 
 /** How often unused memory is returned to the operating system, in milliseconds. */
@@ -15,12 +16,7 @@ export function returnFreeMemory(): Disposable {
   collectGarbage();
   const trim = () => libc.malloc_trim?.(0n);
   trim();
-  const timer = setInterval(trim, TRIM_INTERVAL_MS);
-  return {
-    [Symbol.dispose]() {
-      clearInterval(timer);
-    },
-  };
+  return repeat(trim, { everyMs: TRIM_INTERVAL_MS });
 }
 
 /**

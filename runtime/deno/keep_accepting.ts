@@ -1,5 +1,5 @@
 import type net from "node:net";
-import { everyTick } from "../lib/ticks.ts";
+import { repeat } from "../lib/repeat.ts";
 
 /** How often {@linkcode keepAccepting} repeats `listen`, in milliseconds. */
 const INTERVAL_MS = 1_000;
@@ -20,8 +20,8 @@ interface Handle {
  * See tools/upstream-bugs/deno-server-deaf-after-emfile.sh.
  */
 export function keepAccepting(server: net.Server): void {
-  const ticks = everyTick(INTERVAL_MS, () => {
+  const ticks = repeat(() => {
     (server as unknown as { _handle: Handle | null })._handle?.listen(BACKLOG);
-  });
+  }, { everyMs: INTERVAL_MS });
   server.once("close", () => ticks[Symbol.dispose]());
 }

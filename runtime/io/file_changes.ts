@@ -1,4 +1,4 @@
-import { everyTick } from "../lib/ticks.ts";
+import { repeat } from "../lib/repeat.ts";
 
 /**
  * How often a file's status is checked while inotify is active, in milliseconds. The check is necessary because
@@ -105,13 +105,13 @@ export class FileChanges {
     this.#checks?.[Symbol.dispose]();
     const first = statusOf(this.#path);
     let before = first;
-    this.#checks = everyTick(intervalMs, () => {
+    this.#checks = repeat(() => {
       const now = statusOf(this.#path);
       // If another program has moved or deleted the file, the path says nothing about what the readers have open.
       const isGone = now === undefined || now.ino !== first?.ino;
       if (isGone || now.size !== before?.size || now.mtimeMs !== before.mtimeMs) this.notify();
       before = now;
-    });
+    }, { everyMs: intervalMs });
   }
 
   #close(): void {

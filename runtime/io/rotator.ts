@@ -1,8 +1,7 @@
 import { RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
-import { untilTickMs } from "../lib/ticks.ts";
+import { repeat } from "../lib/repeat.ts";
 import type { LogFile } from "./log_file.ts";
-import { pause } from "./task_process.ts";
 
 /**
  * How often to check the sizes of all logs, in milliseconds. A check takes one stat per log, whereas inotify
@@ -38,18 +37,17 @@ export class LogRotator {
   }
 
   /** Periodically trims the logs that exceed their limits, until `signal` aborts. */
-  async run(signal: AbortSignal): Promise<void> {
+  run(signal: AbortSignal): Promise<void> {
     let trimmedAtMs = -Infinity;
-    while (!signal.aborted) {
+    const everyMs = () => {
+      const isFlooded = performance.now() - trimmedAtMs < this.#intervalMs;
+      return Math.min(this.#intervalMs, isFlooded ? FLOOD_INTERVAL_MS : Infinity);
+    };
+    return repeat(async () => {
       const { trims } = this.stats;
       await this.rotate(signal);
       if (this.stats.trims > trims) trimmedAtMs = performance.now();
-      const isFlooded = performance.now() - trimmedAtMs < this.#intervalMs;
-      const pauseMs = isFlooded
-        ? Math.min(this.#intervalMs, FLOOD_INTERVAL_MS)
-        : untilTickMs(this.#intervalMs);
-      await pause(pauseMs, signal).catch(() => {});
-    }
+    }, { everyMs, startsNow: true, signal }).ended;
   }
 
   /**

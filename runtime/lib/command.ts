@@ -153,12 +153,11 @@ async function awaitUnlessIdle(
 }
 
 async function reportWritten(child: Deno.ChildProcess, onWritten: (bytes: number) => void): Promise<void> {
-  const ended = new AbortController();
   const reporting = repeat(async () => {
     const { written } = await transferredBytes(child);
     if (written > 0) onWritten(written);
-  }, { everyMs: REPORT_MS, waitsFirst: true, signal: ended.signal });
-  await allDone([reporting, child.status.finally(() => ended.abort())]);
+  }, { pauseMs: REPORT_MS });
+  await child.status.finally(reporting.stop);
 }
 
 /**

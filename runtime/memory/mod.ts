@@ -166,7 +166,6 @@ export class NodeMemory implements MemoryGauge {
    * without an agent to raise it, it could kill containers on a machine with free memory.
    */
   limitContainers(log: Log): AsyncDisposable {
-    const closing = new AbortController();
     let lastReason: string | undefined;
     const warn = (error: unknown) => {
       const reason = reasonOf(error);
@@ -175,18 +174,11 @@ export class NodeMemory implements MemoryGauge {
       }
       lastReason = reason;
     };
-    const { signal } = closing;
-    const running = repeat(async () => {
+    const loop = repeat(async ({ signal }) => {
       await this.adjustLimit().catch(warn);
       await this.endThrashing(signal);
-    }, { everyMs: INTERVAL_MS, isAligned: true, onError: warn, signal })
-      .then(() => this.#setLimit(Infinity)).catch(warn);
-    return {
-      [Symbol.asyncDispose]() {
-        closing.abort();
-        return running;
-      },
-    };
+    }, { everyMs: INTERVAL_MS, startsNow: true, onError: warn });
+    return { [Symbol.asyncDispose]: () => loop.stop().then(() => this.#setLimit(Infinity)).catch(warn) };
   }
 
   async #setLimit(bytes: number): Promise<void> {

@@ -1,5 +1,6 @@
 import type { ContainerEvent } from "../engine.ts";
 import { Channel } from "../lib/channel.ts";
+import { repeat } from "../lib/repeat.ts";
 import type { VirtualMachines } from "../vm/mod.ts";
 import type { OomKills } from "./oom_kills.ts";
 
@@ -44,22 +45,18 @@ export async function* withOomKills(
     const cause = cgroups.take(id);
     if (cause !== undefined) events.push({ type: "oom", id, cause });
   };
-  const timer = setInterval(() => {
-    try {
-      for (const [id, times] of suspects) {
-        examine(id);
-        if (times > 1) suspects.set(id, times - 1);
-        else suspects.delete(id);
-      }
-      const now = count();
-      for (const [id, kills] of now) {
-        if (kills > (known.get(id) ?? 0)) events.push({ type: "oom", id, cause: "limit" });
-      }
-      known = now;
-    } catch (error) {
-      events.close(error);
+  const polling = repeat(() => {
+    for (const [id, times] of suspects) {
+      examine(id);
+      if (times > 1) suspects.set(id, times - 1);
+      else suspects.delete(id);
     }
-  }, INTERVAL_MS);
+    const now = count();
+    for (const [id, kills] of now) {
+      if (kills > (known.get(id) ?? 0)) events.push({ type: "oom", id, cause: "limit" });
+    }
+    known = now;
+  }, { pauseMs: INTERVAL_MS, onError: (error) => events.close(error) });
   const closing = new AbortController();
   const copy = async () => {
     for await (const event of source(closing.signal)) {
@@ -83,7 +80,7 @@ export async function* withOomKills(
   try {
     yield* events.read(signal);
   } finally {
-    clearInterval(timer);
+    polling[Symbol.dispose]();
     closing.abort();
     await copying;
   }

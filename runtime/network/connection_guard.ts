@@ -1,7 +1,6 @@
 import type { RunCommand } from "../lib/command.ts";
-import { reasonOf } from "../lib/errors.ts";
-import type { Log } from "../lib/log.ts";
-import { everyTick } from "../lib/ticks.ts";
+import { type Log, onFailure } from "../lib/log.ts";
+import { type Loop, repeat } from "../lib/repeat.ts";
 import { conntrack } from "./forwarding.ts";
 import { ipv4Of, ipv6Of } from "./ipv6/addresses.ts";
 import type { Isolation } from "./isolation.ts";
@@ -67,30 +66,23 @@ interface ConnectionGuardOptions extends ConnectionGuardSettings {
  */
 export class ConnectionGuard implements AsyncDisposable {
   readonly #options: ConnectionGuardOptions;
-  readonly #ticks: Disposable;
-  #checking?: Promise<void>;
+  readonly #checks: Loop;
   #last = { atMs: -Infinity, count: 0 };
   /** The reason why a container's new connections are being refused, by the container's address. */
   #refused = new Map<string, string>();
 
   constructor(options: ConnectionGuardOptions) {
     this.#options = options;
-    this.#ticks = everyTick(POLL_MS, () => {
-      // Only containers' connections are limited, so there is nothing to do if this node has no containers.
-      if (options.isolation.isEmpty && this.#refused.size === 0) return;
-      this.#checking ??= this.#check()
-        .catch((error) =>
-          options.log.warn("cannot limit how much of the conntrack table each workload uses", {
-            error: reasonOf(error),
-          })
-        )
-        .finally(() => this.#checking = undefined);
-    });
+    const onError = onFailure(options.log).warn(
+      "cannot limit how much of the conntrack table each workload uses",
+    );
+    // Only containers' connections are limited, so there is nothing to do if this node has no containers.
+    const isIdle = () => options.isolation.isEmpty && this.#refused.size === 0;
+    this.#checks = repeat(() => isIdle() || this.#check(), { everyMs: POLL_MS, onError });
   }
 
-  async [Symbol.asyncDispose](): Promise<void> {
-    this.#ticks[Symbol.dispose]();
-    await this.#checking;
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#checks.stop();
   }
 
   async #check(): Promise<void> {

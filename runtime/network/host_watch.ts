@@ -1,5 +1,5 @@
 import type { Log } from "../lib/log.ts";
-import { everyTick } from "../lib/ticks.ts";
+import { repeat } from "../lib/repeat.ts";
 import { type LinkEvent, LinkEvents } from "./link_events.ts";
 import { type RuleEvent, RuleEvents } from "./rule_events.ts";
 
@@ -77,11 +77,11 @@ export class HostWatch implements AsyncDisposable {
     // Check the containers' network interfaces and routes at once, because they may have been damaged while
     // no agent was running.
     this.#links.changed(nowMs);
-    this.#ticks = everyTick(POLL_MS, () => {
+    this.#ticks = repeat(() => {
       this.#start(this.#rules, () => this.#pollRules());
       this.#start(this.#links, () => this.#pollLinks());
       this.#start(undefined, options.poll);
-    });
+    }, { everyMs: POLL_MS });
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

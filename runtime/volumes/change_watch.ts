@@ -1,6 +1,7 @@
 import { Buffer } from "node:buffer";
 import { constants, readFileSync } from "node:fs";
 import { cString, lastErrno, libc, libcAsync } from "../deno/c_library.ts";
+import { repeat } from "../lib/repeat.ts";
 import { mountsAt } from "./mount_table.ts";
 
 /** Flags for fanotify_init(2): FAN_CLOEXEC, FAN_NONBLOCK, FAN_REPORT_FID and FAN_REPORT_DFID_NAME. */
@@ -76,7 +77,7 @@ export class ChangeWatch implements Disposable {
   readonly #maxChanges: number;
   readonly #buffer = Buffer.alloc(READ_BYTES);
   readonly #start = { wallMs: Date.now(), steadyMs: performance.now() };
-  readonly #timer = setInterval(() => this.#read(), READ_MS);
+  readonly #reads = repeat(() => this.#read(), { pauseMs: READ_MS });
   /**
    * Accumulated event masks. `#files` is keyed by a file's handle, and `#names` by a directory's handle
    * followed by an entry's name.
@@ -128,7 +129,7 @@ export class ChangeWatch implements Disposable {
   }
 
   #stop(): void {
-    clearInterval(this.#timer);
+    this.#reads[Symbol.dispose]();
     if (this.#fd >= 0) libc.close(this.#fd);
     this.#fd = -1;
   }

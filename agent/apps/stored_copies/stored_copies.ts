@@ -71,8 +71,7 @@ export class StoredCopies implements AsyncDisposable {
   }
 
   start(): void {
-    const { signal } = this.#closing;
-    void repeat(() => this.#pollAll(), { everyMs: POLL_MS, isAligned: true, waitsFirst: true, signal });
+    repeat(() => this.#pollAll(), { everyMs: POLL_MS, signal: this.#closing.signal });
   }
 
   /**

@@ -10,6 +10,7 @@ import type { Serf } from "../../../gossip/serf.ts";
 import { AbortScope, sleepUnref } from "../../../runtime/lib/async.ts";
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { PortProber } from "../../../runtime/network/probe/port_prober.ts";
 import type { HostPort } from "../../config.ts";
 import type { IdentityProver } from "../peer/handshake/transcript.ts";
@@ -284,17 +285,18 @@ export class Members implements AsyncDisposable {
     if (this.enrolled.denied.length > 0) dropping.add(this.#dropLater(this.enrolled.denied));
     const stop = membership.listen({ members: note });
     note();
-    const check = () =>
-      this.#check(membership).catch(
-        onFailure(this.#options.log).warn("cannot check whether this node is still a member of the cluster"),
-      );
-    const timer = setInterval(check, CHECK_INTERVAL_MS);
+    const checks = repeat(() => this.#check(membership), {
+      pauseMs: CHECK_INTERVAL_MS,
+      onError: onFailure(this.#options.log).warn(
+        "cannot check whether this node is still a member of the cluster",
+      ),
+    });
     return {
       [Symbol.dispose]() {
         stop();
         stopDropping();
         dropping.forEach(clearTimeout);
-        clearInterval(timer);
+        checks[Symbol.dispose]();
       },
     };
   }

@@ -8,6 +8,7 @@ import {
 import { universalRequestFromNodeRequest } from "@connectrpc/connect-node";
 import http2 from "../../../runtime/deno/http2.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { type Loop, repeat } from "../../../runtime/lib/repeat.ts";
 import { countCalls } from "../../rpc/count_calls.ts";
 import { translateErrors } from "../../rpc/errors.ts";
 import { sendResponse } from "../../rpc/send_response.ts";
@@ -74,7 +75,7 @@ export class PeerServer implements AsyncDisposable {
    * `session` event.
    */
   #incoming: Pick<Connection, "caller" | "key" | "socket"> | undefined;
-  readonly #watch: ReturnType<typeof setInterval>;
+  readonly #watch: Loop;
 
   constructor(
     { routes, interceptors = [], keys, isMember = () => true, log, observe, limits }: PeerServerOptions,
@@ -109,7 +110,7 @@ export class PeerServer implements AsyncDisposable {
     }, (request, response) => this.#answer(request, response));
     this.#http.on("session", (session) => this.#opened(session));
     this.#http.on("sessionError", (_error: Error, session: http2.ServerHttp2Session) => session.destroy());
-    this.#watch = setInterval(() => this.#look(), this.#limits.serverPingMs);
+    this.#watch = repeat(() => this.#look(), { pauseMs: this.#limits.serverPingMs });
   }
 
   /** Number of open connections. */
@@ -150,7 +151,7 @@ export class PeerServer implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     if (this.#isClosing) return;
     this.#isClosing = true;
-    clearInterval(this.#watch);
+    this.#watch[Symbol.dispose]();
     const open = [...this.#connections.values()];
     const closed = open.map(({ session }) => new Promise<void>((resolve) => session.once("close", resolve)));
     open.filter(({ streams }) => streams === 0).forEach(destroy);

@@ -2,8 +2,8 @@ import { createHash, hkdfSync } from "node:crypto";
 import { isDeepStrictEqual } from "node:util";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
-import { everyTick } from "../../../runtime/lib/ticks.ts";
 import type { HostPort } from "../../config.ts";
 import type { HopEnd, HopSettings } from "../../proxy/types.ts";
 import type { Feature } from "../../rpc/mod.ts";
@@ -95,10 +95,10 @@ export class HopPort implements Feature {
    * receive the record before this node has joined.
    */
   async start(): Promise<void> {
-    this.#stack.use(everyTick(HOP_REPAIR_MS, () => {
+    this.#stack.use(repeat(() => {
       void this.#announce();
       if (this.#sent === undefined) this.renew();
-    }));
+    }, { everyMs: HOP_REPAIR_MS }));
     await this.#announce();
   }
 

@@ -2,6 +2,7 @@ import { create } from "@bufbuild/protobuf";
 import { Mutex } from "async-mutex";
 import { LockRequestSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { ClusterCore } from "../core/cluster_core.ts";
 import { MAX_LOCKS, RELEASED_LOCK_MS } from "../core/limits.ts";
 import type { StateFetcher } from "./state_fetcher.ts";
@@ -98,7 +99,7 @@ export class Locks {
     const send = (fields: Partial<LockRequest> = {}) => {
       return requests.runExclusive(() => this.#ask({ ...request, ...fields }, { without: options.without }));
     };
-    const renewal = setInterval(send, RENEW_MS);
+    const renewal = repeat(() => void send(), { pauseMs: RENEW_MS });
     const changedOn = answer.nodeId === "" || answer.nodeId === selfId ? undefined : answer.nodeId;
     const lock: Lock = {
       kind: "granted",
@@ -108,7 +109,7 @@ export class Locks {
         void send();
       },
       async release(nodeId = "") {
-        clearInterval(renewal);
+        renewal[Symbol.dispose]();
         await send({ leaseMs: 0, nodeId });
       },
     };
@@ -136,9 +137,8 @@ export class Locks {
       using stack = new DisposableStack();
       const failed = new AbortController();
       const timeout = stack.use(new AbortScope([failed.signal], { timeoutMs, ignoresStalls: true }));
-      stack.adopt(
-        setInterval(() => lockManagers().includes(nodeId) || failed.abort(), LOCK_MANAGER_MS),
-        clearInterval,
+      stack.use(
+        repeat(() => lockManagers().includes(nodeId) || failed.abort(), { pauseMs: LOCK_MANAGER_MS }),
       );
       try {
         return await network.peer(nodeId).lock(create(LockRequestSchema, request), {

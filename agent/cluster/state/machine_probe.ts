@@ -1,5 +1,6 @@
 import net from "node:net";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { HostPort } from "../../config.ts";
 import { MACHINE_RETRY_MS } from "../core/limits.ts";
 
@@ -30,8 +31,8 @@ export async function probePort(
     socket.on("connect", () => resolve("open"));
     socket.on("error", ({ code = "" }: NodeJS.ErrnoException) => SILENCE.includes(code) || resolve("other"));
   };
-  stack.adopt(setInterval(attempt, MACHINE_RETRY_MS), clearInterval);
   attempt();
+  stack.use(repeat(attempt, { pauseMs: MACHINE_RETRY_MS }));
   return await promise;
 }
 

@@ -17,6 +17,7 @@ import {
 } from "../../../gossip/mod.ts";
 import { cannot, reasonOf, wrapError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { HostPort } from "../../config.ts";
 import type { PeerLocation } from "../peer/mod.ts";
 import { clusterEventSubject } from "../core/broadcast/state_broadcaster.ts";
@@ -246,16 +247,14 @@ export class SerfMember implements AsyncDisposable {
     const { memberIds, log } = this.#options;
     const found = new AbortController();
     const signal = AbortSignal.any([this.#closing.signal, found.signal]);
-    const timer = setInterval(() => {
+    using _checks = repeat(() => {
       if (memberIds?.()?.every((id) => this.members().get(id)?.status === "alive")) found.abort();
-    }, JOIN_CHECK_MS);
+    }, { pauseMs: JOIN_CHECK_MS });
     try {
       const joined = await this.#serf.retryJoin(addresses, { signal });
       log.info("joined the cluster", { answered: joined, members: this.members().size });
     } catch (error) {
       if (!signal.aborted) log.error("cannot join", { reason: reasonOf(error) });
-    } finally {
-      clearInterval(timer);
     }
   }
 

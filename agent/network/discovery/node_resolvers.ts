@@ -2,7 +2,7 @@ import { statSync } from "node:fs";
 import { isIP } from "node:net";
 import ipaddr from "ipaddr.js";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
-import { everyTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { parseResolvConf } from "../../../runtime/oci/resolv_conf.ts";
 import type { Proxy } from "../../proxy/mod.ts";
 
@@ -44,9 +44,8 @@ export function followResolvers(
         : { servers: nameServers(conf), hosts: [...hostAddresses(hosts)] },
     );
   };
-  const poll = () => void send().catch(onFailure(log).debug("cannot read the node's name servers"));
-  poll();
-  return everyTick(POLL_MS, poll);
+  const onError = onFailure(log).debug("cannot read the node's name servers");
+  return repeat(send, { everyMs: POLL_MS, startsNow: true, onError });
 }
 
 /** Returns the IP addresses of the name servers in a `resolv.conf`; `127.0.0.1` if it lists none, as C libraries do. */

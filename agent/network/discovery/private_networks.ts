@@ -4,6 +4,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import type { HostNetwork } from "../../../runtime/network/host_network.ts";
 import { DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { type Loop, repeat } from "../../../runtime/lib/repeat.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { MemberInstance, NetworkMember } from "../../cluster/core/routing/network_plan.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
@@ -57,7 +58,7 @@ export class PrivateNetworks implements AsyncDisposable {
   #clients?: readonly NameClient[];
   #areClientsStale = false;
   #remembered: readonly NetworkMember[];
-  #rememberedPoll?: ReturnType<typeof setInterval>;
+  #rememberedPoll?: Loop;
   #hasJoined = false;
   #isReady = false;
   #isStale = false;
@@ -94,9 +95,9 @@ export class PrivateNetworks implements AsyncDisposable {
     // The members of private networks that the previous agent knew are kept only until the current state of
     // each one's node has arrived. Poll for that, because no event fires if the state no longer contains the
     // member.
-    this.#rememberedPoll = setInterval(() => {
+    this.#rememberedPoll = repeat(() => {
       if (this.#forgetKnown(cluster)) this.changed();
-    }, REMEMBERED_POLL_MS);
+    }, { everyMs: REMEMBERED_POLL_MS, signal: this.#closing.signal });
     this.changed();
   }
 
@@ -165,7 +166,6 @@ export class PrivateNetworks implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#cluster = undefined;
     this.#closing.abort();
-    clearInterval(this.#rememberedPoll);
     await this.#updating;
   }
 
@@ -253,7 +253,7 @@ export class PrivateNetworks implements AsyncDisposable {
         subnets.of(nodeId) === undefined,
       hasJoined: this.#hasJoined,
     });
-    if (this.#remembered.length === 0) clearInterval(this.#rememberedPoll);
+    if (this.#remembered.length === 0) this.#rememberedPoll?.[Symbol.dispose]();
     return !isDeepStrictEqual(before, this.#remembered);
   }
 }

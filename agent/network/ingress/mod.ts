@@ -8,6 +8,7 @@ import { Mutex } from "async-mutex";
 import type { TunnelPath } from "../../../proto/gen/hypercore/v1/tunnel_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { LanAddress } from "../../../runtime/network/floating/mod.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import { conditionsOf } from "../../cluster/core/liveness/conditions.ts";
@@ -157,7 +158,7 @@ export class Ingress implements Feature {
     if (this.#elections.size === 0) return;
     this.#phase = "serving";
     const tick = () => void (this.#ticks.isLocked() || this.#tick());
-    this.#stack.adopt(setInterval(tick, TICK_MS), clearInterval);
+    this.#stack.use(repeat(tick, { pauseMs: TICK_MS }));
     await this.#tick();
   }
 

@@ -10,7 +10,7 @@ import { create } from "@bufbuild/protobuf";
 import { Mutex } from "async-mutex";
 import { type TunnelPath, TunnelPathSchema } from "../../../proto/gen/hypercore/v1/tunnel_pb.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
-import { everyTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { HostNetwork } from "../../../runtime/network/host_network.ts";
 import { subnetsOf, type Tunnel, type TunnelPeer } from "../../../runtime/network/tunnel/contract.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
@@ -119,7 +119,7 @@ export class NodeTunnel implements Feature {
     this.#stack.defer(records.listen(TUNNEL_PREFIX, (record) => this.#read(record)));
     this.#stack.defer(subnets.listen(() => this.#changed()));
     this.#stack.defer(enrolled.listen(() => this.#changed()));
-    this.#stack.use(everyTick(TICK_MS, () => this.#tick()));
+    this.#stack.use(repeat(() => this.#tick(), { everyMs: TICK_MS }));
     this.#changed();
   }
 

@@ -51,9 +51,11 @@ export class NodeConditions implements Feature {
   }
 
   start(): void {
-    const warn = onFailure(this.#node.log).warn("cannot check this node's disk, runtime, proxy and network");
-    const options = { everyMs: TICK_MS, isAligned: true, waitsFirst: true, signal: this.#closing.signal };
-    this.#running = repeat(() => this.#check().catch(warn), options);
+    const onError = onFailure(this.#node.log).warn(
+      "cannot check this node's disk, runtime, proxy and network",
+    );
+    this.#running =
+      repeat(() => this.#check(), { everyMs: TICK_MS, onError, signal: this.#closing.signal }).ended;
   }
 
   /** Stops probing. Does not wait for running probes, because they may hang. */

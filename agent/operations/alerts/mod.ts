@@ -9,7 +9,7 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import { AlertService } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { everyTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { NodeSettings } from "../../settings/mod.ts";
@@ -66,7 +66,7 @@ export function openAlerts(options: AlertsOptions): Feature & { notifier: Notifi
     })],
     recordKinds: { "webhook/settings": () => ({ remedy: "hypercore webhook set, with a new URL" }) },
     start() {
-      stack.use(everyTick(CHECK_INTERVAL_MS, () => void notifier.look()));
+      stack.use(repeat(() => notifier.look(), { everyMs: CHECK_INTERVAL_MS }));
     },
     [Symbol.asyncDispose]: () => stack.disposeAsync(),
   };

@@ -5,7 +5,7 @@
  */
 
 import { HistoryPeerService } from "../../../proto/gen/hypercore/v1/history_pb.ts";
-import { everyTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import { peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
@@ -84,10 +84,10 @@ export function openHistory(
       stack.use(recorder).start(lastRun);
       started.resolve();
       catchUp.proceed();
-      stack.use(everyTick(TICK_MS, (lateMs) => {
+      stack.use(repeat(({ lateMs }) => {
         recorder.tick(lateMs);
         catchUp.proceed();
-      }));
+      }, { everyMs: TICK_MS }));
     },
     [Symbol.asyncDispose]() {
       stopListening();

@@ -10,6 +10,7 @@ import {
   WorkloadViewSchema,
 } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { EventFanout } from "../../../runtime/lib/channel.ts";
+import { type Loop, repeat } from "../../../runtime/lib/repeat.ts";
 import type { ClusterEventInit, ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import { UNREACHABLE } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -127,7 +128,7 @@ class ClusterFeed {
   >();
   #eventCount = 0;
   #quietPolls = 0;
-  #timer: ReturnType<typeof setInterval> | undefined;
+  #ticks: Loop | undefined;
 
   constructor(options: ClusterFeedOptions) {
     this.#options = options;
@@ -137,7 +138,7 @@ class ClusterFeed {
   async *watch(signal: AbortSignal): AsyncGenerator<ClusterChanges> {
     this.#publish();
     const changes = this.#readers.watch(signal);
-    this.#timer ??= setInterval(() => this.#tick(), COMPARE_MS);
+    this.#ticks ??= repeat(() => this.#tick(), { pauseMs: COMPARE_MS });
     this.#options.metrics.start();
     yield {
       nodes: Array.from(this.#nodes.values(), ({ view }) => view),
@@ -152,8 +153,8 @@ class ClusterFeed {
 
   #tick(): void {
     if (this.#readers.readers > 0) return this.#publish();
-    clearInterval(this.#timer);
-    this.#timer = undefined;
+    this.#ticks?.[Symbol.dispose]();
+    this.#ticks = undefined;
     this.#nodes.clear();
     this.#workloads.clear();
     this.#options.metrics.stop();

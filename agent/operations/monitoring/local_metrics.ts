@@ -7,6 +7,7 @@ import type {
 } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import type { ContainerEngine, ContainerUsage } from "../../../runtime/engine.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
+import { type Loop, repeat } from "../../../runtime/lib/repeat.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { percentileMs, type Proxy, sumByWorkload, type WorkloadRequests } from "../../proxy/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
@@ -33,7 +34,7 @@ export interface LocalMetricsOptions {
 export class LocalMetrics implements Disposable {
   readonly #options: LocalMetricsOptions;
   readonly #history = new MetricsHistory();
-  readonly #timer: ReturnType<typeof setInterval>;
+  readonly #recording: Loop;
   /** The latest of the measurements that are taken once per minute for the metrics history. */
   #minuteStart: Measurement | undefined;
   /** Time of the latest history measurement, in minutes since the epoch. */
@@ -44,9 +45,8 @@ export class LocalMetrics implements Disposable {
 
   constructor(options: LocalMetricsOptions) {
     this.#options = options;
-    this.#timer = setInterval(() => {
-      this.#record().catch(onFailure(options.log).warn("cannot measure the workloads"));
-    }, MINUTE_MS);
+    const onError = onFailure(options.log).warn("cannot measure the workloads");
+    this.#recording = repeat(() => this.#record(), { everyMs: MINUTE_MS, onError });
   }
 
   /** Service from which other nodes fetch the load of this node and its workloads. */
@@ -77,7 +77,7 @@ export class LocalMetrics implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    clearInterval(this.#timer);
+    this.#recording[Symbol.dispose]();
   }
 
   async #measureLive(): Promise<MeasuredMetrics> {

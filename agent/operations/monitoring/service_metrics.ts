@@ -2,6 +2,7 @@ import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { addCounts, MAX_SERVICES, noRequests, OTHER_SERVICES, type Proxy } from "../../proxy/mod.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
@@ -43,7 +44,6 @@ export class ServiceMetrics implements AsyncDisposable {
   /** Services that have been counted or seen in the cluster since the last sweep. */
   #seen = new Set<string>();
   readonly #closing = new AbortController();
-  #timer?: ReturnType<typeof setInterval>;
   #watching?: Promise<void>;
   #updating?: Promise<void>;
 
@@ -55,11 +55,11 @@ export class ServiceMetrics implements AsyncDisposable {
     const { manager, log } = this.#options;
     for (const workload of manager.list()) this.#follow(workload).cpuUs = undefined;
     this.#watching = this.#watch();
-    this.#timer = setInterval(() => {
-      this.#update().then(() => this.#sweep()).catch(
-        onFailure(log).warn("cannot update the metrics of the services"),
-      );
-    }, SWEEP_MS);
+    repeat(() => this.#update().then(() => this.#sweep()), {
+      pauseMs: SWEEP_MS,
+      onError: onFailure(log).warn("cannot update the metrics of the services"),
+      signal: this.#closing.signal,
+    });
   }
 
   /** Returns the current metrics in Prometheus text format. */
@@ -69,7 +69,6 @@ export class ServiceMetrics implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    clearInterval(this.#timer);
     this.#closing.abort();
     await this.#watching;
   }

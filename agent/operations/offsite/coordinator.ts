@@ -12,7 +12,7 @@ import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
-import { repeat } from "../../../runtime/lib/repeat.ts";
+import { type Loop, repeat } from "../../../runtime/lib/repeat.ts";
 import type { AppStore } from "../../apps/store/app_store.ts";
 import type { AppInventory } from "../../apps/inventory/mod.ts";
 import { MAX_BACKUP_VOLUMES } from "../../spec/backup_plan.ts";
@@ -114,7 +114,7 @@ export class Coordinator implements AsyncDisposable {
 
   /** Starts the periodic backups. */
   start(): void {
-    this.#polling = this.#poll();
+    this.#polling = this.#poll().ended;
   }
 
   /**
@@ -197,10 +197,10 @@ export class Coordinator implements AsyncDisposable {
     }, { signal });
   }
 
-  async #poll(): Promise<void> {
+  #poll(): Loop {
     const { offsiteRecords, recordSync, scheduleClock, log } = this.#options;
     const { signal } = this.#closing;
-    await repeat(async () => {
+    return repeat(async () => {
       const settings = offsiteRecords.settings();
       if (
         settings !== undefined && this.#isResponsible && !recordSync.isBehind && !this.#lock.isBusy("") &&
@@ -208,7 +208,8 @@ export class Coordinator implements AsyncDisposable {
       ) await (await this.#tryOnce(signal)).saved;
     }, {
       // The regular backoff applies only once a failure has been stored, and storing it may have failed too.
-      everyMs: ({ hasFailed }) => hasFailed ? BACKUP_RETRY_MS : POLL_MS,
+      pauseMs: ({ hasFailed }) => hasFailed ? BACKUP_RETRY_MS : POLL_MS,
+      startsNow: true,
       onError: onFailure(log).warn("cannot make an offsite backup"),
       signal,
     });

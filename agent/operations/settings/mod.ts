@@ -13,10 +13,10 @@ import {
   SettingsPeerService,
   SettingsService,
 } from "../../../proto/gen/hypercore/v1/settings_pb.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { onFailure } from "../../../runtime/lib/log.ts";
-import { nextTick } from "../../../runtime/lib/ticks.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import type { SettingName } from "../../config.ts";
 import { changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
@@ -230,7 +230,8 @@ export class Settings implements Feature {
   }
 
   async #awaitRecords(): Promise<void> {
-    while (!this.#hasAllRecords()) if (!await nextTick(POLL_MS, this.options.cluster.signal)) return;
+    const { signal } = this.options.cluster;
+    while (!this.#hasAllRecords()) if (!await sleep(POLL_MS, signal).then(() => true, () => false)) return;
     this.#isComplete = true;
     await this.#follow();
   }

@@ -4,6 +4,7 @@ import { sleep } from "../../../runtime/lib/async.ts";
 import { signalProcess } from "../../../runtime/lib/command.ts";
 import { directories, removeAll } from "../../../runtime/lib/files.ts";
 import { parseStat, PROXY_USER } from "../../../runtime/lib/processes.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { DEFAULT_LIMITS } from "../limits.ts";
 import { setReplyTimeout, starvedMsOf } from "../rpc/reply_timeout.ts";
 import { SOCKET_FILE, STAT_FILE } from "./protocol.ts";
@@ -112,7 +113,7 @@ export class ProxyChild {
     const check = () => {
       if (this.#parent?.hasEnded ?? this.pid === undefined) reject(new Error("it has exited"));
     };
-    stack.adopt(setInterval(check, 10 * POLL_MS), clearInterval);
+    stack.use(repeat(check, { pauseMs: 10 * POLL_MS }));
     return await Promise.race([listener.accept(), failed]);
   }
 

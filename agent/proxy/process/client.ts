@@ -1,6 +1,6 @@
 import type { KeyPair } from "../../../runtime/deno/listeners.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { everyTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { PLAIN_HTTP_PORT } from "../limits.ts";
 import { destinationsOf, storeGroups, UNGROUPED } from "../routing/route_groups.ts";
 import { type ArgumentsOf, LinkClosed } from "../rpc/link.ts";
@@ -234,7 +234,7 @@ export class ProxyClient implements Proxy {
   async #open(): Promise<void> {
     this.#timers.use(await followCertificateFiles(this, this.options));
     await this.#keeper.open();
-    this.#timers.use(everyTick(PING_MS, () => this.#ping()));
+    this.#timers.use(repeat(() => this.#ping(), { everyMs: PING_MS }));
   }
 
   /**

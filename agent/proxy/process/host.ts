@@ -1,6 +1,6 @@
 import { sleep } from "../../../runtime/lib/async.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { everyTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { type ArgumentsOf, Link } from "../rpc/link.ts";
 import { MAX_MESSAGE_BYTES, SocketTransport } from "../rpc/socket_transport.ts";
 import type { ProxyOptions, ReplaceableProxy } from "../types.ts";
@@ -61,7 +61,7 @@ export class ProxyHost {
    * Serves until the proxy must exit, then finishes the requests in flight. Returns the reason for exiting.
    */
   async run(): Promise<string> {
-    using _checks = everyTick(CHECK_MS, () => this.#check());
+    using _checks = repeat(() => this.#check(), { everyMs: CHECK_MS });
     const attending = this.#attend();
     const reason = await this.#ended.promise;
     await this.#proxy?.[Symbol.asyncDispose]();

@@ -1,6 +1,7 @@
 import { normalizePem } from "../../../runtime/lib/text_files/credentials.ts";
 import { decodeText } from "../../../runtime/lib/text_files/decode.ts";
 import type { KeyPair } from "../../../runtime/deno/listeners.ts";
+import { type Loop, repeat } from "../../../runtime/lib/repeat.ts";
 import type { Proxy, ProxyOptions } from "../types.ts";
 
 const POLL_MS = 2_000;
@@ -50,12 +51,12 @@ export class CertificateFiles implements Disposable {
   #pair: KeyPair;
   /** The last error that was reported about the certificate and key files. Empty if the files are usable. */
   #refusal = "";
-  #timer?: ReturnType<typeof setInterval>;
-  #isReading = false;
+  readonly #polling: Loop;
 
   private constructor(private readonly options: CertificateOptions, pair: KeyPair) {
     this.#pair = pair;
-    this.#timer = setInterval(() => this.#poll(), options.pollMs);
+    const onError = (error: unknown) => this.#refuse(error as Error);
+    this.#polling = repeat(({ signal }) => this.#poll(signal), { pauseMs: options.pollMs, onError });
   }
 
   /** Reads and validates the files. Throws an Error that contains the path if a file is missing or not usable. */
@@ -70,35 +71,26 @@ export class CertificateFiles implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    clearInterval(this.#timer);
-    this.#timer = undefined;
+    this.#polling[Symbol.dispose]();
   }
 
-  async #poll(): Promise<void> {
-    // Skip this poll if the certificate files are still being read. Otherwise a slow read could finish after
-    // a newer one.
-    if (this.#isReading) return;
-    this.#isReading = true;
-    try {
-      const pair = await read(this.options);
-      if (this.#timer === undefined) return;
-      const isNew = pair.cert !== this.#pair.cert || pair.key !== this.#pair.key;
-      // Validate the certificate and key whenever they differ from those in use. So files that were rejected
-      // are validated again at each poll. That is intended, because the error may have been temporary, such
-      // as a lack of file descriptors.
-      if (isNew) check(pair, this.options);
-      this.#refusal = "";
-      if (!isNew) return;
-      this.#pair = pair;
-      this.options.onChange(pair);
-    } catch (error) {
-      if (this.#timer === undefined) return;
-      const refusal = error as Error;
-      if (refusal.message !== this.#refusal) this.options.onRefused(refusal);
-      this.#refusal = refusal.message;
-    } finally {
-      this.#isReading = false;
-    }
+  async #poll(signal: AbortSignal): Promise<void> {
+    const pair = await read(this.options);
+    if (signal.aborted) return;
+    const isNew = pair.cert !== this.#pair.cert || pair.key !== this.#pair.key;
+    // Validate the certificate and key whenever they differ from those in use. So files that were rejected
+    // are validated again at each poll. That is intended, because the error may have been temporary, such
+    // as a lack of file descriptors.
+    if (isNew) check(pair, this.options);
+    this.#refusal = "";
+    if (!isNew) return;
+    this.#pair = pair;
+    this.options.onChange(pair);
+  }
+
+  #refuse(refusal: Error): void {
+    if (refusal.message !== this.#refusal) this.options.onRefused(refusal);
+    this.#refusal = refusal.message;
   }
 }
 

@@ -1,6 +1,6 @@
 import { isDeepStrictEqual } from "node:util";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { everyTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { Link } from "../rpc/link.ts";
 import { type ReplyTimeout, starvedMsOf, watchStarvation } from "../rpc/reply_timeout.ts";
 import { workerTransport } from "../rpc/thread_transport.ts";
@@ -66,7 +66,7 @@ export class WorkerHandle {
       workerTransport(createWorker()),
       (method, args) => Reflect.apply(supervisor[method as keyof SupervisorCalls], supervisor, args),
     );
-    const sampler = everyTick(SAMPLE_MS, () => void this.#sample());
+    const sampler = repeat(() => this.#sample(), { everyMs: SAMPLE_MS });
     void this.#link.closed.then((reason) => {
       sampler[Symbol.dispose]();
       if (reason !== STOPPED) onDeath(reason, this.#last);
@@ -108,9 +108,6 @@ export class WorkerHandle {
   async #sample(): Promise<void> {
     if (!this.#started || this.#skips-- > 0) return;
     const before = this.#last;
-    // Request no further statistics until the worker has answered this request, so that calls do not pile up
-    // on a slow worker.
-    this.#skips = Infinity;
     this.#skips = isDeepStrictEqual(await this.stats(), before) ? IDLE_SKIPS : 0;
   }
 

@@ -2,7 +2,7 @@ import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import { type HomeGroup, HomeService } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { nextTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
@@ -145,14 +145,13 @@ export class Failback implements AsyncDisposable {
     await Promise.all(this.#returns.values().map(({ move }) => move));
   }
 
-  async #repeat(work: () => Promise<void>, warning: string): Promise<void> {
-    const { log } = this.#options;
+  #repeat(work: () => Promise<void>, warning: string): Promise<void> {
     let logged: string | undefined;
-    while (await nextTick(POLL_MS, this.#closing.signal)) {
+    return repeat(async () => {
       const reason = await work().then(() => undefined, reasonOf);
-      if (reason !== undefined && reason !== logged) log.warn(warning, { reason });
+      if (reason !== undefined && reason !== logged) this.#options.log.warn(warning, { reason });
       logged = reason;
-    }
+    }, { everyMs: POLL_MS, signal: this.#closing.signal }).ended;
   }
 
   async #reviewAll(): Promise<void> {

@@ -103,10 +103,10 @@ export class FailedStarts implements AsyncDisposable {
   }
 
   start(): void {
-    const options = { isAligned: true, waitsFirst: true, signal: this.#closing.signal };
+    const { signal } = this.#closing;
     this.#running = Promise.all([
-      repeat(() => this.#review(), { ...options, everyMs: POLL_MS }),
-      repeat(() => this.#forgetRecovered(), { ...options, everyMs: RECOVERED_MS }),
+      repeat(() => this.#review(), { everyMs: POLL_MS, signal }).ended,
+      repeat(() => this.#forgetRecovered(), { everyMs: RECOVERED_MS, signal }).ended,
     ]);
   }
 

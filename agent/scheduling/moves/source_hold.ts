@@ -1,7 +1,8 @@
 import type { Client } from "@connectrpc/connect";
 import type { TransferredVolume, TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
-import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
 import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { MAX_GRACE_MS } from "../../spec/limits.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import { signCommand } from "../../trust/beacon/signed_command.ts";
@@ -109,7 +110,7 @@ export class SourceHold implements SourceLease {
     const lose = () => this.#lost.abort(silence(this.#options.id));
     let renewedMs = performance.now();
     let deadline = setTimeout(lose, SILENCE_MS);
-    while (await sleep(RENEW_MS, signal).then(() => true, () => false)) {
+    await repeat(() => {
       const sentMs = performance.now();
       this.#source.renew(this.#lease(LEASE_MS), { signal, timeoutMs: SILENCE_MS }).then(() => {
         if (signal.aborted || sentMs < renewedMs) return;
@@ -120,7 +121,7 @@ export class SourceHold implements SourceLease {
         const isRefused = error instanceof RuntimeError && ["precondition", "not-found"].includes(error.code);
         if (isRefused) this.#lost.abort(error);
       });
-    }
+    }, { pauseMs: RENEW_MS, signal }).ended;
     clearTimeout(deadline);
   }
 

@@ -57,20 +57,17 @@ export class StrandedWorkloads implements AsyncDisposable {
    * monotonic milliseconds.
    */
   readonly #failures = new WeakMap<Workload, { nodeId: string; atMs: number }>();
-  #running: Promise<void> | undefined;
 
   constructor(options: StrandedWorkloadsOptions) {
     this.#options = options;
   }
 
   start(): void {
-    const options = { everyMs: POLL_MS, isAligned: true, waitsFirst: true, signal: this.#closing.signal };
-    this.#running = repeat(() => this.#review(), options);
+    repeat(() => this.#review(), { everyMs: POLL_MS, signal: this.#closing.signal });
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort();
-    await this.#running;
     await Promise.all(this.#cases.values().map(({ step }) => step));
   }
 

@@ -6,6 +6,7 @@
  */
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { WITH_GRACE } from "../../cluster/peer/mod.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 
@@ -55,13 +56,11 @@ export async function callWithGrace<T>(
   const watch = new NodeWatch(core, node.id);
   const lost = new AbortController();
   using scope = new AbortScope([signal, lost.signal]);
-  const timer = setInterval(() => watch.check() === "lost" && lost.abort(), POLL_MS);
+  using _checks = repeat(() => watch.check() === "lost" && lost.abort(), { pauseMs: POLL_MS });
   try {
     return await call({ signal: scope.signal, headers: { [WITH_GRACE]: "1" } });
   } catch (cause) {
     if (!lost.signal.aborted) throw cause;
     throw cannot(`reach node "${node.name}"`, "unavailable", "it does not respond", { cause });
-  } finally {
-    clearInterval(timer);
   }
 }

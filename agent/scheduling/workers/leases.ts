@@ -5,7 +5,7 @@ import type { Deadlines, Fence } from "../../../runtime/container/fence.ts";
 import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
-import { nextTick } from "../../../runtime/lib/ticks.ts";
+import { type Loop, repeat } from "../../../runtime/lib/repeat.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { isMajority, minorityReason } from "../../cluster/core/rank.ts";
 import { Rendezvous } from "../../cluster/core/rendezvous.ts";
@@ -56,14 +56,14 @@ export class WorkerLeases implements AsyncDisposable {
   /** The keys of the latest round, and when the next round is due. */
   #asked = { keys: [] as string[], dueMs: 0 };
   #sequence = 0;
-  #running: Promise<void> | undefined;
+  #ticks: Loop | undefined;
 
   constructor(options: WorkerLeasesOptions) {
     this.#options = options;
   }
 
   start(): void {
-    this.#running = this.#run();
+    this.#ticks = this.#run();
   }
 
   /**
@@ -87,16 +87,15 @@ export class WorkerLeases implements AsyncDisposable {
   /** Lifts the deadlines of the running workers, if a majority agrees to keep their leases until the agent is back. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort();
-    await this.#running;
+    await this.#ticks?.stop();
     await this.#rounds.runExclusive(() => this.#renew())
       .catch(onFailure(this.#options.log).error("cannot extend the leases of single workers"));
   }
 
-  async #run(): Promise<void> {
+  #run(): Loop {
     const { workers, fence, log } = this.#options;
-    const { signal } = this.#closing;
     let searchMs = 0;
-    while (await nextTick(this.#deadlines && this.#leases.size === 0 ? RENEW_MS : TICK_MS, signal)) {
+    return repeat(() => {
       for (const [workload, { endMs }] of this.#leases) {
         if (endMs === undefined) continue;
         if (endMs - fence.nowMs() <= STOP_MS || this.#isOutranked(workload)) this.#stop(workload);
@@ -105,10 +104,10 @@ export class WorkerLeases implements AsyncDisposable {
         searchMs = fence.nowMs() + RENEW_MS;
         workers.findServers().catch(onFailure(log).debug("cannot read the sockets of single workers"));
       }
-      if (this.#rounds.isLocked()) continue;
+      if (this.#rounds.isLocked()) return;
       this.#rounds.runExclusive(() => this.#renew())
         .catch(onFailure(log).error("cannot renew the leases of single workers"));
-    }
+    }, { everyMs: () => this.#deadlines && this.#leases.size === 0 ? RENEW_MS : TICK_MS });
   }
 
   /** Stops a worker's process, or cancels its first start, whose pull can outlast a lease. */

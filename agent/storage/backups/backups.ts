@@ -205,12 +205,12 @@ export class Backups implements AsyncDisposable {
     names: readonly string[],
     { work, signal }: { work: () => Promise<T>; signal: AbortSignal },
   ): Promise<T> {
-    const timer = setInterval(() => this.#cancel(names), MAX_BACKUP_WAIT_MS);
+    using canceling = repeat(() => this.#cancel(names), { pauseMs: MAX_BACKUP_WAIT_MS });
     const locked = () => {
-      clearInterval(timer);
+      canceling[Symbol.dispose]();
       return work();
     };
-    return await this.#withLocks(names, { work: locked, signal }).finally(() => clearInterval(timer));
+    return await this.#withLocks(names, { work: locked, signal });
   }
 
   /**
@@ -288,7 +288,7 @@ export class Backups implements AsyncDisposable {
         const work = this.#backUpDue(each).finally(() => this.#running.delete(work));
         this.#running.add(work);
       }
-    }, { everyMs: POLL_MS, isAligned: true, onError, signal });
+    }, { everyMs: POLL_MS, startsNow: true, onError, signal }).ended;
   }
 
   /** Removes restic's caches for volumes that are not on this node any more. */

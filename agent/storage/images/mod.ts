@@ -16,7 +16,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { everyTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
@@ -102,7 +102,7 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
       signal,
       log,
     });
-    afterLeave.use(everyTick(SPARE_INTERVAL_MS, () => void spares.fetch()));
+    afterLeave.use(repeat(() => spares.fetch(), { everyMs: SPARE_INTERVAL_MS }));
   }
   const shared = new SharedImages({
     images,

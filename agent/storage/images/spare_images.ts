@@ -95,7 +95,6 @@ export class SpareImages {
    * downloads. Keyed by `versionName`.
    */
   readonly #kept = new Map<string, { dueMs: number; failures: number }>();
-  #isFetching = false;
 
   constructor(options: SpareImagesOptions) {
     this.#options = options;
@@ -104,8 +103,6 @@ export class SpareImages {
   /** Downloads the images that this node must keep, one at a time. Call it every {@linkcode SPARE_INTERVAL_MS}. Never throws. */
   async fetch(): Promise<void> {
     const { nodeId, steadyMs, signal, log } = this.#options;
-    if (this.#isFetching) return;
-    this.#isFetching = true;
     try {
       const needed = this.#needed();
       const own = new Map([...this.#ofMirrors(), ...this.#own(needed), ...this.#singleSpares(needed)]);
@@ -122,8 +119,6 @@ export class SpareImages {
           reason: reasonOf(error),
         });
       }
-    } finally {
-      this.#isFetching = false;
     }
   }
 

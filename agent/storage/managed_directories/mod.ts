@@ -14,12 +14,12 @@ import {
 } from "../../../proto/gen/hypercore/v1/cover_pb.ts";
 import { onFailure } from "../../../runtime/lib/log.ts";
 import { openWithoutLinks } from "../../../runtime/trees/foreign_trees.ts";
-import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
+import { AbortScope, allDone, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { exists, isEmptyDirectory } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import { type Loop, repeat } from "../../../runtime/lib/repeat.ts";
 import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
-import { nextTick } from "../../../runtime/lib/ticks.ts";
 import {
   isUnbindableInNewNamespace,
   mountsOfManagedDirectory,
@@ -95,8 +95,7 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   readonly #problems = new Map<string, string>();
   /** The managed directories that the latest call of {@linkcode #read} found. */
   #known: readonly ManagedDirectory[] = [];
-  #woken = new AbortController();
-  #running: Promise<void> | undefined;
+  #loop: Loop | undefined;
 
   constructor(options: ManagedDirectoriesOptions) {
     this.#options = options;
@@ -118,7 +117,13 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   }
 
   start(): void {
-    this.#running = this.#run();
+    this.#loop = repeat(() => this.#reconcileAll(), {
+      everyMs: () => this.#isSteady ? STEADY_MS : WAITING_MS,
+      startsNow: true,
+      onError: onFailure(this.#options.log).warn(
+        "cannot report the state of the managed directories to the cluster",
+      ),
+    });
   }
 
   users(): VolumeUser[] {
@@ -134,7 +139,7 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   }
 
   wake(name: string): void {
-    if (this.#known.some(({ volume }) => volume === name)) this.#woken.abort();
+    if (this.#known.some(({ volume }) => volume === name)) this.#loop?.wake();
   }
 
   async awaitLive(name: string, signal: AbortSignal): Promise<string[]> {
@@ -154,13 +159,13 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
           }`
         );
       }
-      await nextTick(WAITING_MS, patience.signal);
+      await sleep(WAITING_MS, patience.signal).catch(() => {}); // The next pass notices the abort.
     }
   }
 
   async seal(names: readonly string[]): Promise<Disposable> {
     using stack = new DisposableStack();
-    stack.defer(() => this.#woken.abort());
+    stack.defer(() => this.#loop?.wake());
     stack.use(this.#reconciler.ban(names));
     for (const managed of this.#known.filter(({ volume }) => names.includes(volume))) {
       await this.#mounts.seal(managed, () => this.#options.volumes.sharers?.refresh());
@@ -222,34 +227,24 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort();
-    this.#woken.abort();
-    await this.#running;
+    await this.#loop?.stop();
     using patience = new AbortScope([], { timeoutMs: CLOSE_MS });
     await untilAborted(this.#turns.idle(), patience.signal).catch(() => {}); // Ignore the timeout and shut down anyway, because work on a managed directory may hang on a stalled volume.
   }
 
-  async #run(): Promise<void> {
-    while (!this.#closing.signal.aborted) {
-      const { signal } = this.#woken = new AbortController();
-      try {
-        const due = (await this.#read()).filter(({ volume }) => !this.#turns.isBusy(volume));
-        for (const managed of due) {
-          void this.#reconcile(managed).then(async () => {
-            if (managed.writeBlock && !this.#turns.isBusy(managed.id)) await this.#finish(managed);
-          });
-        }
-        if (!this.#turns.isBusy(POSTPONED_ENDS)) void this.#completeEnds();
-        await this.#publishing.run();
-      } catch (error) {
-        this.#options.log.warn("cannot report the state of the managed directories to the cluster", {
-          reason: reasonOf(error),
-        });
-      }
-      const isSteady = this.#known.every(({ id }) =>
-        this.#reconciler.leased.has(id) && !this.#problems.has(id)
-      );
-      await nextTick(isSteady ? STEADY_MS : WAITING_MS, signal);
+  async #reconcileAll(): Promise<void> {
+    const due = (await this.#read()).filter(({ volume }) => !this.#turns.isBusy(volume));
+    for (const managed of due) {
+      void this.#reconcile(managed).then(async () => {
+        if (managed.writeBlock && !this.#turns.isBusy(managed.id)) await this.#finish(managed);
+      });
     }
+    if (!this.#turns.isBusy(POSTPONED_ENDS)) void this.#completeEnds();
+    await this.#publishing.run();
+  }
+
+  get #isSteady(): boolean {
+    return this.#known.every(({ id }) => this.#reconciler.leased.has(id) && !this.#problems.has(id));
   }
 
   async #settle({ application, awaitsInspection }: SettleCoversRequest) {

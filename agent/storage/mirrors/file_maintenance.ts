@@ -1,6 +1,6 @@
 import { formatSize } from "../../../runtime/kernel/disk_level.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { nextTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { VolumeCopy } from "../../../runtime/volumes/mod.ts";
 import { copiesOf } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
@@ -18,7 +18,7 @@ const LOW_DISK_BYTES = 2 ** 30;
  * Keeps the files of this node's volume copies consistent with the volumes' replicated state, and warns
  * before the files fill the disk. Runs until the agent stops.
  */
-export async function keepFiles(
+export function keepFiles(
   context: MirrorContext,
   { follow, images }: { follow: (value: Register) => void; images: RestoredImages },
 ): Promise<void> {
@@ -34,7 +34,7 @@ export async function keepFiles(
   };
   const report = (error: unknown) =>
     log.warn("cannot check the mirrored volumes on this node", { reason: reasonOf(error) });
-  while (await nextTick(MAINTENANCE_MS, signal)) {
+  return repeat(async () => {
     for (const file of files.list()) {
       const value = registers.records.get(file.volumeId);
       if (value === undefined) continue;
@@ -42,8 +42,8 @@ export async function keepFiles(
       await settle(context, { file, value }).catch(report);
     }
     await images.dropAbandoned().catch(report);
-    await checkDisk().catch(report);
-  }
+    await checkDisk();
+  }, { everyMs: MAINTENANCE_MS, onError: report, signal }).ended;
 }
 
 async function settle(

@@ -1,7 +1,7 @@
 import { allDone } from "../../../runtime/lib/async.ts";
 import { isDiskFull, reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAtomically } from "../../../runtime/lib/files.ts";
-import { untilTickMs } from "../../../runtime/lib/ticks.ts";
+import { untilTickMs } from "../../../runtime/lib/repeat.ts";
 import { type CopyUsage, FORCED_UNMOUNT } from "../../../runtime/mirror/contract.ts";
 import { stopInOrder } from "../../workloads/boot_order.ts";
 import type { MirrorStatus } from "../../workloads/volume_provider.ts";

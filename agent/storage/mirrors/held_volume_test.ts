@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { everyTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import type { Register } from "../volumes/core/register.ts";
@@ -24,7 +24,7 @@ Deno.test("a primary seldom retries its mount on a bad disk, but at once when it
     value,
   );
   held.mount.isBroken = () => Promise.reject(new Error(`attempt ${++attempts} fails`));
-  using _ticks = everyTick(TICK_MS, () => held.tick());
+  using _ticks = repeat(() => held.tick(), { everyMs: TICK_MS });
   await time.run(sleep(25_000));
   assert.equal(attempts, 3);
   canStore = true;

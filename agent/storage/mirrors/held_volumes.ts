@@ -1,5 +1,5 @@
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
-import { everyTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { FORCED_UNMOUNT } from "../../../runtime/mirror/contract.ts";
 import { hasImage, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
@@ -56,7 +56,7 @@ export class HeldVolumes implements AsyncDisposable {
     if (known !== undefined) this.#forget(known);
     const volume = new HeldVolume(this.#context, value);
     this.#volumes.set(name, volume);
-    this.#ticks ??= everyTick(TICK_MS, () => this.#tick());
+    this.#ticks ??= repeat(() => this.#tick(), { everyMs: TICK_MS });
     return volume;
   }
 

@@ -1,7 +1,7 @@
 import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
-import { everyTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { isSystemPath } from "../../../runtime/volumes/names.ts";
 import { realPaths } from "../../../runtime/volumes/node_paths.ts";
 import { managedMounts, needsManagedMount } from "../../../runtime/volumes/mount_table.ts";
@@ -44,9 +44,9 @@ export class DirectorySharers implements Disposable {
   constructor(options: DirectorySharersOptions) {
     this.#options = options;
     if (this.#hasPlaces && this.#candidates().length > 0) this.#shown = shownNow();
-    this.#polling = everyTick(POLL_MS, () => {
+    this.#polling = repeat(() => {
       if (this.#hasPlaces && this.#candidates().length > 0) void this.refresh();
-    });
+    }, { everyMs: POLL_MS });
   }
 
   [Symbol.dispose](): void {

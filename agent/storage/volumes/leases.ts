@@ -4,7 +4,7 @@ import { sleep } from "../../../runtime/lib/async.ts";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
-import { repeat } from "../../../runtime/lib/repeat.ts";
+import { type Loop, repeat } from "../../../runtime/lib/repeat.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import type { VolumeUser } from "../../workloads/volume_provider.ts";
 import { canFailOver, isConfirmed, isRenewedByWrites, leaseEndMs, workloadEndMs } from "./core/lease.ts";
@@ -115,7 +115,7 @@ export class Leases implements AsyncDisposable {
     for (const volume of await store.list()) if (volume.takenFrom === undefined) this.#track(volume);
     for (const lease of this.#leases.values()) lease.isAdopted = true;
     this.#joined.resolve();
-    this.#running = Promise.all([this.#keepRenewing(), this.#keepWatching()]);
+    this.#running = Promise.all([this.#keepRenewing(), this.#keepWatching().ended]);
   }
 
   /**
@@ -206,26 +206,27 @@ export class Leases implements AsyncDisposable {
   async #keepRenewing(): Promise<void> {
     const { users, leaseMs, log } = this.#options;
     const { signal } = this.#closing;
-    while (!signal.aborted) {
-      let isRenewed = false;
-      try {
-        const isUsed = usedBy(users());
-        for (const name of this.#leases.keys()) if (!isUsed(name)) this.#leases.delete(name);
-        await this.#trackNewlyMirrored();
-        // Tell the watchdog when to kill the workloads of expired leases before renewing the leases for the
-        // first time, because the renewal may have to wait for other nodes.
-        if (this.#deadlines === undefined) await this.#setFence();
-        const all = [...this.#leases.values()];
-        isRenewed = await this.#renewAll(all.filter(({ isLeased }) => isLeased));
-        await this.#setFence();
-        const mayFailOver = usedBy(users().filter(({ mayFailOver }) => mayFailOver));
-        const changed = all.filter((lease) => this.#wantedMs(lease, mayFailOver(lease.name)) !== undefined);
-        for (const lease of changed) if (!this.#lock.isBusy(lease.name)) void this.#adjust(lease);
-      } catch (error) {
-        log.error("cannot renew the leases on volumes", { reason: reasonOf(error) });
-      }
-      await sleep(isRenewed ? RENEW_SHARE * leaseMs : TICK_MS, signal).catch(() => {}); // Ignore the error with which the sleep is aborted when the agent stops.
-    }
+    let isRenewed = false;
+    await repeat(async () => {
+      isRenewed = false;
+      const isUsed = usedBy(users());
+      for (const name of this.#leases.keys()) if (!isUsed(name)) this.#leases.delete(name);
+      await this.#trackNewlyMirrored();
+      // Tell the watchdog when to kill the workloads of expired leases before renewing the leases for the
+      // first time, because the renewal may have to wait for other nodes.
+      if (this.#deadlines === undefined) await this.#setFence();
+      const all = [...this.#leases.values()];
+      isRenewed = await this.#renewAll(all.filter(({ isLeased }) => isLeased));
+      await this.#setFence();
+      const mayFailOver = usedBy(users().filter(({ mayFailOver }) => mayFailOver));
+      const changed = all.filter((lease) => this.#wantedMs(lease, mayFailOver(lease.name)) !== undefined);
+      for (const lease of changed) if (!this.#lock.isBusy(lease.name)) void this.#adjust(lease);
+    }, {
+      pauseMs: () => isRenewed ? RENEW_SHARE * leaseMs : TICK_MS,
+      startsNow: true,
+      onError: onFailure(log).error("cannot renew the leases on volumes"),
+      signal,
+    }).ended;
     await this.#lock.idle();
   }
 
@@ -250,11 +251,11 @@ export class Leases implements AsyncDisposable {
    * Stops workloads gracefully shortly before their leases expire, at which point the watchdog would kill
    * them.
    */
-  async #keepWatching(): Promise<void> {
+  #keepWatching(): Loop {
     const { users, interrupt, leaseMs, log } = this.#options;
     const { signal } = this.#closing;
     const earlyMs = STOP_SHARE * leaseMs;
-    await repeat(async () => {
+    return repeat(async () => {
       const expiring = await this.#expiring(earlyMs);
       for (const { id, isRunning } of expiring.size > 0 ? users() : []) {
         if (!isRunning || !expiring.has(id) || this.#interrupted.has(id)) continue;
@@ -266,7 +267,7 @@ export class Leases implements AsyncDisposable {
           .catch(onFailure(log).warn("cannot stop a workload whose volume lease has expired", { id }))
           .finally(() => this.#interrupted.delete(id));
       }
-    }, { everyMs: () => this.#deadlines?.size === 0 ? earlyMs : TICK_MS, waitsFirst: true, signal });
+    }, { pauseMs: () => this.#deadlines?.size === 0 ? earlyMs : TICK_MS, signal });
   }
 
   /**

@@ -3,7 +3,7 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
-import { repeat } from "../../../runtime/lib/repeat.ts";
+import { type Loop, repeat } from "../../../runtime/lib/repeat.ts";
 import { isSystemPath } from "../../../runtime/volumes/names.ts";
 import { mountRefusal } from "../../../runtime/volumes/node_paths.ts";
 import type { Records } from "../../cluster/records/records.ts";
@@ -36,20 +36,18 @@ export interface ReadDirectoriesOptions {
  */
 export class ReadDirectories implements AsyncDisposable {
   readonly #options: ReadDirectoriesOptions;
-  readonly #closing = new AbortController();
-  #running: Promise<void> | undefined;
+  #loop: Loop | undefined;
 
   constructor(options: ReadDirectoriesOptions) {
     this.#options = options;
   }
 
   start(): void {
-    this.#running = this.#run();
+    this.#loop = this.#run();
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#closing.abort();
-    await this.#running;
+    await this.#loop?.stop();
   }
 
   /**
@@ -83,15 +81,15 @@ export class ReadDirectories implements AsyncDisposable {
     }
   }
 
-  async #run(): Promise<void> {
+  #run(): Loop {
     const { manager, log } = this.#options;
     const onError = onFailure(log).warn(
       "cannot remove the record of a directory that no workload reads any more",
     );
-    await repeat(async () => {
+    return repeat(async () => {
       for (const { record } of manager.list()) await this.note(record.request);
       await this.#forgetRemoved();
-    }, { everyMs: POLL_MS, isAligned: true, waitsFirst: true, onError, signal: this.#closing.signal });
+    }, { everyMs: POLL_MS, onError });
   }
 
   async #forgetRemoved(): Promise<void> {

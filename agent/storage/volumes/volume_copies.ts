@@ -190,7 +190,7 @@ export class VolumeCopies implements AsyncDisposable {
     this.#running = repeat(async () => {
       await Promise.all([maintenance.run(signal), maintenance.recoverVotes(signal)]);
       for (const name of [...this.#unsettled]) this.settleSoon(name);
-    }, { everyMs: MAINTENANCE_MS, isAligned: true, signal });
+    }, { everyMs: MAINTENANCE_MS, startsNow: true, signal }).ended;
   }
 
   /**

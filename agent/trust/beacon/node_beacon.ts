@@ -5,7 +5,7 @@ import {
   PeerObservationSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { everyTick } from "../../../runtime/lib/ticks.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { ClusterMember } from "../../cluster/core/contract.ts";
 import type { NodeSummary } from "../../cluster/core/reads.ts";
 import type { LocalNodeInfo, Measured } from "../policy/candidates.ts";
@@ -114,7 +114,7 @@ export class NodeBeacon implements AsyncDisposable {
     const limit = setTimeout(resolve, FIRST_DETECT_MS);
     await Promise.race([beacon.#detect(), promise]);
     clearTimeout(limit);
-    beacon.#stack.use(everyTick(BEACON_REFRESH_MS, () => beacon.refresh()));
+    beacon.#stack.use(repeat(() => beacon.refresh(), { everyMs: BEACON_REFRESH_MS }));
     return beacon;
   }
 

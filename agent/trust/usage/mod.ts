@@ -14,7 +14,7 @@ import { Cached } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { onFailure } from "../../../runtime/lib/log.ts";
-import { repeat } from "../../../runtime/lib/repeat.ts";
+import { type Loop, repeat } from "../../../runtime/lib/repeat.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import { DENIED_PREFIX } from "../../cluster/records/core/record.ts";
 import { type ClientApi, clientApi, type PeerApi, peerApi } from "../../rpc/access.ts";
@@ -62,7 +62,7 @@ export class NodeUsage implements Feature {
   readonly #options: UsageOptions & UsageSources;
   readonly #local: Cached<{ store: UsageStore; meter: Meter }>;
   readonly #closing = new AbortController();
-  #loops: Promise<void>[] = [];
+  #loops: Loop[] = [];
 
   constructor(node: NodeContext, options: UsageOptions) {
     const { nodeId, log } = node;
@@ -111,17 +111,20 @@ export class NodeUsage implements Feature {
     const { signal } = this.#closing;
     const sources = { ...this.#options, signal };
     const intervalMs = Math.min(MEASURE_INTERVAL_MS, this.#node.config.proofIntervalMs);
+    const onError = onFailure(this.#node.log).warn("cannot count or copy usage");
+    const options = { pauseMs: intervalMs, startsNow: true, onError, signal };
     this.#loops = [
-      this.#repeat(MEASURES_PER_SEND * intervalMs, async () => {
+      repeat(async () => {
         const { store, meter } = await this.#local.get();
         await store.sweep({ nowMs: Date.now(), uptimeMs: performance.now() });
         await meter.save();
         await this.#send(signal);
-      }),
-      this.#repeat(intervalMs, async () => await measureVolumes((await this.#local.get()).meter, sources)),
+      }, { ...options, pauseMs: MEASURES_PER_SEND * intervalMs }),
+      repeat(async () => await measureVolumes((await this.#local.get()).meter, sources), options),
       // The counters keep their totals, so reading each container need not delay the node's start.
-      this.#repeat(intervalMs, async () => await measureTraffic((await this.#local.get()).meter, sources), {
-        waitsFirst: true,
+      repeat(async () => await measureTraffic((await this.#local.get()).meter, sources), {
+        ...options,
+        startsNow: false,
       }),
     ];
   }
@@ -139,7 +142,7 @@ export class NodeUsage implements Feature {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort();
     if (this.#loops.length === 0) return;
-    await Promise.all(this.#loops);
+    await Promise.all(this.#loops.map(({ ended }) => ended));
     // The proof logs of removed workloads may have expired when the agent starts again.
     await this.#local.get().then(({ meter }) => meter.save({ ifChanged: true })).catch((error) => {
       this.#node.log.warn("cannot store the sums of usage", { error: reasonOf(error) });
@@ -169,12 +172,5 @@ export class NodeUsage implements Feature {
     const { core, network } = this.#options.cluster;
     const { store } = await this.#local.get();
     return await sendCopies({ nodeId: this.#node.nodeId, store, nodes: core.nodes(), network, signal });
-  }
-
-  /** Runs `work` now, unless it `waitsFirst`, and after each interval, until the agent stops. Never rejects. */
-  async #repeat(intervalMs: number, work: () => Promise<void>, { waitsFirst = false } = {}): Promise<void> {
-    const { signal } = this.#closing;
-    const onError = onFailure(this.#node.log).warn("cannot count or copy usage");
-    await repeat(work, { everyMs: intervalMs, waitsFirst, onError, signal });
   }
 }

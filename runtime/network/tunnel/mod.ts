@@ -11,7 +11,7 @@ import { helperEnvironment, type RunCommand, runCommand } from "../../lib/comman
 import { reasonOf } from "../../lib/errors.ts";
 import type { Log } from "../../lib/log.ts";
 import { findProgram } from "../../lib/programs.ts";
-import { everyTick } from "../../lib/ticks.ts";
+import { repeat } from "../../lib/repeat.ts";
 import { CheckSchedule } from "../host_watch.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "../interface_names.ts";
 import { type LinkEvent, LinkEvents } from "../link_events.ts";
@@ -117,7 +117,7 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
       if (events?.changed((event) => harms(event, this.#plan!))) this.verify();
       if (this.#schedule.isDue(performance.now())) void this.#reconcile({ isCheck: true });
     };
-    stack.use(everyTick(POLL_MS, poll));
+    stack.use(repeat(poll, { everyMs: POLL_MS }));
     return stack;
   }
 
