@@ -184,6 +184,7 @@ export function openScheduling(
     settings,
     core,
     network,
+    records,
     requestRecords: cluster.requestRecords,
     enrolled: cluster.members.enrolled,
     apps,

@@ -2079,11 +2079,12 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.FolderRecord.slot": "Number of the replica, if each replica runs on a different node; otherwise 1.",
   "hypercore.v1.WorkerLeaseService": "Between members: the leases without which a single worker does not run. See agent/scheduling/workers/mod.ts.",
   "hypercore.v1.WorkerLeaseService.Vote": "Replaces the called node's votes for the calling node. A lease that the request omits is released. Fails\nwith UNAVAILABLE if the caller counts as unreachable.",
+  "hypercore.v1.WorkerLeaseService.Renew": "Makes the called node ask its voters and the calling node for their votes, and returns after that.",
   "hypercore.v1.WorkerLeaseRequest": "A lease's key is the slot id of a replica, or the id of a standalone workload.",
   "hypercore.v1.WorkerLeaseRequest.incarnation": "Incarnation of the calling agent.",
   "hypercore.v1.WorkerLeaseRequest.sequence": "Counts the requests of that incarnation, so that a late request replaces no newer one.",
-  "hypercore.v1.WorkerLeaseRequest.held": "Keys of the leases that the caller holds.",
-  "hypercore.v1.WorkerLeaseRequest.wanted": "Keys of the leases that the caller waits for.",
-  "hypercore.v1.WorkerLeaseRequest.is_stopping": "Whether the calling agent stops, while its workers keep running. The votes then last until it is back.",
-  "hypercore.v1.WorkerLeaseResponse.holders": "By key, the id of the node that has the called node's vote. Omits the keys on which it abstains."
+  "hypercore.v1.WorkerLeaseRequest.keys": "Keys of the leases that the caller holds or waits for.",
+  "hypercore.v1.WorkerLeaseRequest.pinned": "Those of the keys whose votes must not expire.",
+  "hypercore.v1.WorkerLeaseResponse.holders": "By key, the id of the node that has the called node's vote. Omits the keys on which it abstains.",
+  "hypercore.v1.WorkerLeaseResponse.is_stopping": "Whether the called agent is stopping, and so will not renew these votes."
 };

@@ -7,14 +7,16 @@ import { cannot } from "../../../runtime/lib/errors.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { type Loop, repeat } from "../../../runtime/lib/repeat.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
-import { isMajority, minorityReason } from "../../cluster/core/rank.ts";
+import { type Headcount, isMajority, minorityReason } from "../../cluster/core/rank.ts";
 import { Rendezvous } from "../../cluster/core/rendezvous.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { WORKER_FAILOVER_MS, WORKER_LEASE_MS } from "../../spec/failover.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
+import { Lease, PINNED } from "./core/lease.ts";
+import type { VoteRequest } from "./core/votes.ts";
 import type { SingleWorkers } from "./single_workers.ts";
-import type { Voter } from "./voter.ts";
+import type { Voter, VoteResponse } from "./voter.ts";
 
 /** Number of members that vote on a lease. In a larger cluster, the lease's key selects them. */
 const MAX_VOTERS = 9;
@@ -22,6 +24,7 @@ const MAX_VOTERS = 9;
 const [RENEW_MS, VOTE_MS, TICK_MS] = [4_000, 3_000, 500];
 /** How long before the end of its lease a worker gets its stop signal, and its time to exit, in milliseconds. */
 const [STOP_MS, GRACE_MS] = [3_000, 1_500];
+const ABSTENTION: VoteResponse = { holders: {}, isStopping: false };
 const LEASE_LOST = "it is a single worker, and another node may take it over";
 
 export interface WorkerLeasesOptions {
@@ -32,29 +35,33 @@ export interface WorkerLeasesOptions {
   /** Kills a worker at the end of its lease, even if the agent has crashed or hangs. */
   fence: Fence;
   workers: SingleWorkers;
-  voter: Pick<Voter, "vote">;
+  voter: Voter;
   log: Log;
 }
 
-interface Lease {
+interface Claim {
   key: string;
-  /** When the lease ends, in milliseconds on the fence's clock. Absent before it is granted, and 0 once it is released. */
-  endMs?: number;
+  lease: Lease;
   /** Id of another node that had a vote for this key in the latest round. */
   rivalId?: string;
 }
 
+type Asked = Pick<VoteRequest, "keys" | "pinned">;
+
 /** Takes, renews and releases the leases of this node's single workers, and stops a worker before its lease ends. */
 export class WorkerLeases implements AsyncDisposable {
   readonly #options: WorkerLeasesOptions;
-  readonly #leases = new Map<Workload, Lease>();
+  readonly #claims = new Map<Workload, Claim>();
   readonly #rounds = new Mutex();
   readonly #closing = new AbortController();
-  /** The deadlines that the previous agent has left, by workload id. */
-  #inherited: ReadonlyMap<string, number> | undefined;
+  /** The voters that have asked for a round, and that the next round includes. */
+  readonly #callers = new Set<string>();
+  /** The deadlines that the fence has; undefined before the first round. */
   #deadlines: Deadlines | undefined;
-  /** The keys of the latest round, and when the next round is due. */
-  #asked = { keys: [] as string[], dueMs: 0 };
+  /** The request of the latest round, and when the next round is due. */
+  #asked: Asked = { keys: [], pinned: [] };
+  #dueMs = 0;
+  #isClosed = false;
   #sequence = 0;
   #ticks: Loop | undefined;
 
@@ -75,39 +82,70 @@ export class WorkerLeases implements AsyncDisposable {
     const untilMs = fence.nowMs() + (workload.record.isComplete ? 0 : WORKER_FAILOVER_MS + RENEW_MS);
     while (workers.list().includes(workload)) {
       await untilAborted(this.#rounds.runExclusive(() => this.#renew()), signal);
-      const { endMs = 0, rivalId } = this.#leases.get(workload) ?? {};
-      if (endMs - fence.nowMs() > 2 * STOP_MS && !this.#isOutranked(workload)) return;
-      if (!core.hasMajority || fence.nowMs() >= untilMs) {
+      const { lease, rivalId } = this.#claims.get(workload) ?? {};
+      if ((lease?.endMs ?? 0) - fence.nowMs() > 2 * STOP_MS && !this.#isOutranked(workload)) return;
+      if (!core.hasMajority || !isMajority(this.#headcount()) || fence.nowMs() >= untilMs) {
         throw cannot("start a single worker", "unavailable", this.#refusal(rivalId));
       }
       await sleep(TICK_MS / 2, signal);
     }
   }
 
-  /** Lifts the deadlines of the running workers, if a majority agrees to keep their leases until the agent is back. */
+  /** Renews the leases at a voter's request. A second round pins them if the first shows that too many voters stop. */
+  renewFor(voterId: string): Promise<void> {
+    this.#callers.add(voterId);
+    return this.#rounds.runExclusive(async () => {
+      await this.#renew();
+      await this.#renew();
+    });
+  }
+
+  /** Pins this node's leases, and keeps voting until the holders of its votes have pinned theirs if they must. */
   async [Symbol.asyncDispose](): Promise<void> {
+    const { nodeId, voter, log } = this.#options;
     this.#closing.abort();
+    voter.announceStop();
     await this.#ticks?.stop();
-    await this.#rounds.runExclusive(() => this.#renew())
-      .catch(onFailure(this.#options.log).error("cannot extend the leases of single workers"));
+    await Promise.all([
+      this.renewFor(nodeId).catch(onFailure(log).error("cannot extend the leases of single workers")),
+      this.#callHolders({ onlyPinned: false }),
+    ]);
+    this.#isClosed = true;
+    await this.#rounds.waitForUnlock();
   }
 
   #run(): Loop {
     const { workers, fence, log } = this.#options;
     let searchMs = 0;
     return repeat(() => {
-      for (const [workload, { endMs }] of this.#leases) {
+      for (const [workload, { lease: { endMs } }] of this.#claims) {
         if (endMs === undefined) continue;
         if (endMs - fence.nowMs() <= STOP_MS || this.#isOutranked(workload)) this.#stop(workload);
       }
       if (fence.nowMs() >= searchMs) {
         searchMs = fence.nowMs() + RENEW_MS;
         workers.findServers().catch(onFailure(log).debug("cannot read the sockets of single workers"));
+        // This node may have missed the release of a pinned vote, which would then stay for ever.
+        void this.#callHolders({ onlyPinned: true });
       }
       if (this.#rounds.isLocked()) return;
       this.#rounds.runExclusive(() => this.#renew())
         .catch(onFailure(log).error("cannot renew the leases of single workers"));
-    }, { everyMs: () => this.#deadlines && this.#leases.size === 0 ? RENEW_MS : TICK_MS });
+    }, { everyMs: () => this.#deadlines && this.#claims.size === 0 ? RENEW_MS : TICK_MS });
+  }
+
+  /** Makes the reachable nodes that have this node's votes renew or release them. Never throws. */
+  async #callHolders({ onlyPinned }: { onlyPinned: boolean }): Promise<void> {
+    const { nodeId, core, network, voter, log } = this.#options;
+    const votes = await voter.list().catch(onFailure(log).warn("cannot read the votes on single workers"));
+    const ids = new Set(votes?.filter(({ isPinned }) => isPinned || !onlyPinned).map((vote) => vote.nodeId));
+    await Promise.allSettled(
+      ids.values().map(async (id) => {
+        if (id === nodeId) return await this.renewFor(id);
+        if (core.lifeOf(id) !== "live") return;
+        await network.client(WorkerLeaseService, id).renew({}, { timeoutMs: 3 * VOTE_MS });
+      }),
+    );
   }
 
   /** Stops a worker's process, or cancels its first start, whose pull can outlast a lease. */
@@ -119,48 +157,64 @@ export class WorkerLeases implements AsyncDisposable {
       .catch(onFailure(log).warn("cannot stop a single worker whose lease ends", { id }));
   }
 
-  /** Asks the voters, if a renewal is due or the workers have changed, and passes the deadlines to the fence. */
+  /** Asks the voters, if a renewal is due or the request has changed, and passes the deadlines to the fence. */
   async #renew(): Promise<void> {
-    const { fence } = this.#options;
+    const { nodeId, fence } = this.#options;
+    if (this.#isClosed) return;
     const isStopping = this.#closing.signal.aborted;
-    this.#track(this.#inherited ??= await fence.read());
-    const claimed = [...this.#leases].filter(([workload, lease]) => {
+    this.#track(this.#deadlines === undefined ? await fence.read() : undefined);
+    const claimed = [...this.#claims].filter(([workload, { lease }]) => {
       const isClaimed = this.#isClaimed(workload, lease);
       if (!isClaimed) lease.endMs &&= 0;
       return isClaimed;
     });
-    // The fence must know of a change before the voters release a lease.
+    // The fence must know of a change before the voters release a lease, or let it expire again.
     await this.#setFence();
-    const keys = claimed.map(([, { key }]) => key);
+    const asked: Asked = {
+      keys: claimed.map(([, { key }]) => key),
+      pinned: claimed.flatMap(([, { key, lease }]) => lease.needsPin({ isStopping }) ? key : []),
+    };
     const askedMs = fence.nowMs();
-    if (!isStopping && askedMs < this.#asked.dueMs && isDeepStrictEqual(keys, this.#asked.keys)) return;
-    const granted = await this.#ask(claimed.map(([, lease]) => lease), { isStopping });
-    this.#asked = { keys, dueMs: askedMs + (keys.every((key) => granted.has(key)) ? RENEW_MS : TICK_MS / 2) };
-    for (const [workload, lease] of claimed) {
-      if (!granted.has(lease.key) || this.#isOutranked(workload)) continue;
-      lease.endMs = isStopping ? undefined : askedMs + WORKER_LEASE_MS;
+    if (this.#callers.size === 0 && askedMs < this.#dueMs && isDeepStrictEqual(asked, this.#asked)) return;
+    const responsesOf = await this.#ask(asked);
+    this.#dueMs = askedMs + RENEW_MS;
+    for (const [workload, claim] of claimed) {
+      const { key, lease } = claim;
+      const responses = responsesOf.get(key)!;
+      claim.rivalId = responses.flatMap(({ holders }) => holders[key] ?? []).find((id) => id !== nodeId);
+      if (this.#isOutranked(workload)) continue;
+      const confirmed = responses.filter(({ holders }) => holders[key] === nodeId);
+      const isPinned = asked.pinned.includes(key);
+      if (lease.count({ askedMs, isPinned, isStopping, voterCount: responses.length, confirmed })) continue;
+      this.#dueMs = askedMs + TICK_MS / 2;
     }
     await this.#setFence();
   }
 
-  /** Updates which workloads need a lease. A worker that runs already has the time of one lease to get it. */
-  #track(inherited: ReadonlyMap<string, number>): void {
+  /**
+   * Updates which workloads need a lease. In the first round, `inherited` has the deadlines that the previous agent
+   * has left, and a running worker without one has a pinned lease. A running workload that becomes a single worker
+   * later has the time of one lease to get it.
+   */
+  #track(inherited: ReadonlyMap<string, number> | undefined): void {
     const { workers, fence } = this.#options;
     const current = new Set(
       workers.list().filter(({ phase, record }) => phase !== "stopped" && !record.outcome),
     );
-    for (const workload of this.#leases.keys()) {
+    for (const workload of this.#claims.keys()) {
       if (current.has(workload)) continue;
-      this.#leases.delete(workload);
+      this.#claims.delete(workload);
       workload.setSingleWorker(false);
     }
     for (const workload of current) {
       const { id, phase, record } = workload;
-      const lease = this.#leases.getOrInsert(workload, { key: record.request.replica?.slotId ?? id });
-      if (phase === "running") lease.endMs ??= inherited.get(id) ?? fence.nowMs() + WORKER_LEASE_MS;
+      const key = record.request.replica?.slotId ?? id;
+      const { lease } = this.#claims.getOrInsert(workload, { key, lease: new Lease() });
+      if (phase === "running") {
+        lease.endMs ??= inherited ? inherited.get(id) ?? PINNED : fence.nowMs() + WORKER_LEASE_MS;
+      }
       workload.setSingleWorker(true);
     }
-    this.#inherited = new Map();
   }
 
   /** Reports whether this node asks for a worker's lease: the worker is to run here, or its process has yet to end. */
@@ -181,49 +235,44 @@ export class WorkerLeases implements AsyncDisposable {
       best.workload.status !== "stopping";
   }
 
-  /** Asks for leases, and releases the other leases of the previous round. Returns the keys that a majority has granted. */
-  async #ask(leases: readonly Lease[], { isStopping }: { isStopping: boolean }): Promise<Set<string>> {
-    const { nodeId, core, network, fence } = this.#options;
-    const keys = new Set([...leases.map(({ key }) => key), ...this.#asked.keys]);
-    if (keys.size === 0) return keys;
-    const members = new Rendezvous(core.electorate());
-    const votersOf = new Map(keys.values().map((key) => [key, members.first(key, MAX_VOTERS)]));
-    const common = { incarnation: core.version.incarnation, sequence: ++this.#sequence, isStopping };
-    const voters = new Set([...votersOf.values()].flat());
-    const responses = await Promise.all(
-      voters.values().map(async (voter) => {
-        const { held = [], wanted = [] } = Object.groupBy(
-          leases.filter(({ key }) => votersOf.get(key)!.includes(voter)),
-          ({ endMs = 0 }) => endMs > fence.nowMs() ? "held" : "wanted",
+  /** Asks for leases, and releases the other leases of the previous round. Returns each voter's response, by key. */
+  async #ask(asked: Asked): Promise<Map<string, VoteResponse[]>> {
+    const { core, workers } = this.#options;
+    const keys = [...new Set([...asked.keys, ...this.#asked.keys])];
+    const members = new Rendezvous(keys.length === 0 ? [] : workers.voterIds());
+    const votersOf = new Map(keys.map((key) => [key, members.first(key, MAX_VOTERS)]));
+    const version = { incarnation: core.version.incarnation, sequence: ++this.#sequence };
+    const voters = new Set([...this.#callers, ...[...votersOf.values()].flat()]);
+    this.#callers.clear();
+    this.#asked = asked;
+    const responses = new Map<string, VoteResponse>();
+    await Promise.all(
+      voters.values().map(async (id) => {
+        // A former voter keeps its pinned vote, which the lease may still rest on.
+        const keys = asked.keys.filter((key) =>
+          votersOf.get(key)!.includes(id) || asked.pinned.includes(key)
         );
-        const request = { ...common, held: held.map(({ key }) => key), wanted: wanted.map(({ key }) => key) };
-        if (voter === nodeId) return await this.#options.voter.vote(nodeId, request);
-        if (core.lifeOf(voter) !== "live") return {};
-        try {
-          return (await network.client(WorkerLeaseService, voter).vote(request, { timeoutMs: VOTE_MS }))
-            .holders;
-        } catch {
-          return {}; // A voter that fails abstains.
-        }
+        responses.set(id, await this.#vote(id, { ...version, keys, pinned: asked.pinned }));
       }),
     );
-    const granted = new Set<string>();
-    for (const lease of leases) {
-      const holders = responses.flatMap((each: Record<string, string>) => each[lease.key] ?? []);
-      const count = {
-        alive: holders.filter((id) => id === nodeId).length,
-        known: votersOf.get(lease.key)!.length,
-      };
-      if (isMajority(count)) granted.add(lease.key);
-      lease.rivalId = holders.find((id) => id !== nodeId);
+    return new Map(votersOf.entries().map(([key, ids]) => [key, ids.map((id) => responses.get(id)!)]));
+  }
+
+  async #vote(voterId: string, request: VoteRequest): Promise<VoteResponse> {
+    const { nodeId, core, network, voter } = this.#options;
+    try {
+      if (voterId === nodeId) return await voter.vote(nodeId, request);
+      if (core.lifeOf(voterId) !== "live") return ABSTENTION;
+      return await network.client(WorkerLeaseService, voterId).vote(request, { timeoutMs: VOTE_MS });
+    } catch {
+      return ABSTENTION;
     }
-    return granted;
   }
 
   async #setFence(): Promise<void> {
     const deadlines: Deadlines = new Map(
-      this.#leases.entries().flatMap(([{ id, phase }, { endMs }]) =>
-        endMs === undefined || (endMs === 0 && phase === "backing-off")
+      this.#claims.entries().flatMap(([{ id, phase }, { lease: { endMs } }]) =>
+        endMs === undefined || endMs === PINNED || (endMs === 0 && phase === "backing-off")
           ? []
           : [[id, [{ atMs: endMs }]] as const]
       ),
@@ -233,17 +282,28 @@ export class WorkerLeases implements AsyncDisposable {
     this.#deadlines = deadlines;
   }
 
+  #headcount(): Headcount {
+    const { nodeId, core, workers } = this.#options;
+    const ids = [...workers.voterIds()];
+    return {
+      alive: ids.filter((id) => id === nodeId || core.lifeOf(id) === "live").length,
+      known: ids.length,
+    };
+  }
+
   #refusal(rivalId: string | undefined): string {
     const { core } = this.#options;
-    if (!core.hasMajority) {
-      return `${minorityReason(core.headcount)}, and it runs only on a node that reaches a majority`;
+    const count = this.#headcount();
+    if (!core.hasMajority || !isMajority(count)) {
+      const remedy = core.hasMajority ? "; start the stopped agents, or declare their nodes lost" : "";
+      return `${minorityReason(count)}, and it runs only on a node that reaches a majority${remedy}`;
     }
     if (rivalId === undefined) {
       return "a majority of the members has yet to confirm that no other node runs it";
     }
-    const remedy = core.lifeOf(rivalId) === "left" || core.root(rivalId) === undefined
-      ? "; start that node's agent, or declare the node lost"
-      : "";
+    const remedy = core.lifeOf(rivalId) === "live"
+      ? ""
+      : "; start that node's agent, or declare the node lost";
     return `node "${core.nodeName(rivalId) ?? rivalId}" may still be running it${remedy}`;
   }
 }

@@ -1,7 +1,8 @@
 /**
  * Keeps a single worker (agent/spec/traffic.ts) from running on two nodes. It runs only while its node holds a
  * lease, for which a majority of the members votes. single_workers.ts finds the workloads that need one,
- * leases.ts takes and enforces their leases, and voter.ts votes. See docs/explanations/failover.md.
+ * leases.ts takes and enforces their leases, and voter.ts votes. A *pinned* vote does not expire, so that a
+ * worker keeps running while agents are stopped. See docs/explanations/failover.md.
  */
 
 import { WorkerLeaseService } from "../../../proto/gen/hypercore/v1/worker_lease_pb.ts";
@@ -25,8 +26,6 @@ export function openWorkers(options: WorkersOptions): Feature & Pick<WorkerLease
     dataDir,
     log,
     nowMs: () => fence.nowMs(),
-    reachesAll: () => core.headcount.alive === core.headcount.known,
-    incarnationOf: (nodeId) => core.root(nodeId)?.incarnation ?? 0n,
     isRevoked: (nodeId) => enrolled.isDenied(nodeId),
   });
   const leases = new WorkerLeases({ ...options, voter, workers: new SingleWorkers(options) });
@@ -41,13 +40,14 @@ export function openWorkers(options: WorkersOptions): Feature & Pick<WorkerLease
           if (core.lifeOf(nodeId) !== "live") {
             throw cannot("vote on a lease", "unavailable", "the calling node counts as unreachable");
           }
-          return { holders: await voter.vote(nodeId, request) };
+          return await voter.vote(nodeId, request);
+        },
+        async renew(_request, context) {
+          await leases.renewFor(callerOf(context).nodeId);
+          return {};
         },
       },
     })],
-    async [Symbol.asyncDispose]() {
-      await leases[Symbol.asyncDispose]();
-      await voter[Symbol.asyncDispose]();
-    },
+    [Symbol.asyncDispose]: () => leases[Symbol.asyncDispose](),
   };
 }

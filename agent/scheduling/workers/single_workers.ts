@@ -2,6 +2,7 @@ import type { Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/ap
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { StoredRequests } from "../../cluster/core/contract.ts";
 import { membersBelow, WORKER_LEASES_LEVEL } from "../../cluster/core/upgrades.ts";
+import type { RecordStore } from "../../cluster/records/records.ts";
 import type { ClusterConfig } from "../../config.ts";
 import type { NodeSettings } from "../../settings/mod.ts";
 import { decideFailover } from "../../spec/failover.ts";
@@ -15,6 +16,7 @@ export interface SingleWorkersOptions {
   settings: Pick<NodeSettings, "current">;
   core: ClusterCore;
   requestRecords: Pick<StoredRequests, "memberIds">;
+  records: Pick<RecordStore, "table">;
   apps: { releases(application: string): ServiceRelease[] };
   manager: WorkloadManager;
 }
@@ -40,11 +42,20 @@ export class SingleWorkers {
   }
 
   list(): Workload[] {
-    const { config, core, requestRecords, manager } = this.#options;
+    const { config, core, manager } = this.#options;
     const workers = manager.list().filter((each) => mayNeedLease(each) && this.#isWorker(each));
     if (workers.length === 0 || config.quorum !== "majority") return [];
-    const members = new Set([...core.electorate(), ...requestRecords.memberIds()]);
-    return members.size >= 3 && membersBelow(core, WORKER_LEASES_LEVEL).length === 0 ? workers : [];
+    return this.voterIds().size >= 3 && membersBelow(core, WORKER_LEASES_LEVEL).length === 0 ? workers : [];
+  }
+
+  /**
+   * Returns the members that have ever joined. Unlike in a failover, stopped agents count, so that any two
+   * majorities have a voter in common. A node that has only enrolled has written no record.
+   */
+  voterIds(): Set<string> {
+    const { core, requestRecords, records } = this.#options;
+    const joined = [...requestRecords.memberIds()].filter((id) => records.table.hasWriter(id));
+    return new Set([...core.electorate(), ...joined]);
   }
 
   /** Finds out which of the workers listen on a socket that counts as traffic, and so are servers. */

@@ -1,53 +1,72 @@
-import { ignoreMissing } from "../../../runtime/lib/files.ts";
+import { isDeepStrictEqual } from "node:util";
+import type { WorkerLeaseResponse } from "../../../proto/gen/hypercore/v1/worker_lease_pb.ts";
+import { AbortScope, Cached, untilAborted } from "../../../runtime/lib/async.ts";
 import { JsonFile } from "../../../runtime/lib/json_file.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
-import { type SavedVotes, type VoteRequest, Votes, type VotesOptions } from "./core/votes.ts";
+import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
+import { type SavedVote, type VoteRequest, Votes, type VotesOptions } from "./core/votes.ts";
 
 const VOTES_FILE = "worker-votes.json";
+/** How long a response waits for the disk, in milliseconds. It then confirms only the votes that are stored. */
+const STORE_MS = 2_000;
 
-export interface VoterOptions extends Omit<VotesOptions, "startedMs"> {
+export type VoteResponse = Omit<WorkerLeaseResponse, "$typeName">;
+
+export interface VoterOptions extends Pick<VotesOptions, "isRevoked"> {
   dataDir: string;
   /** Returns the monotonic time, in milliseconds. */
   nowMs(): number;
   log: Log;
 }
 
-/** Votes on the leases of single workers, and keeps the votes in a file while the agent is stopped. */
-export class Voter implements AsyncDisposable {
+/** Votes on the leases of single workers, and stores the votes when they change. A renewal writes nothing. */
+export class Voter {
   readonly #options: VoterOptions;
-  readonly #votes: Votes;
-  readonly #file: JsonFile<SavedVotes[]>;
-  readonly #restored: Promise<void>;
+  readonly #file: JsonFile<SavedVote[]>;
+  readonly #votes = new Cached(() => this.#restore());
+  readonly #writes = new SharedRuns(() => this.#store());
+  /** The file's content; undefined after a failed write. */
+  #stored: SavedVote[] | undefined;
+  #isStopping = false;
 
   constructor(options: VoterOptions) {
-    const path = `${options.dataDir}/${VOTES_FILE}`;
     this.#options = options;
-    this.#votes = new Votes({ ...options, startedMs: options.nowMs() });
-    this.#file = new JsonFile<SavedVotes[]>(path, { onDamage: () => [] });
-    this.#restored = this.#restore(path)
-      .catch(onFailure(options.log).warn("cannot read the votes on the leases of single workers"));
+    this.#file = new JsonFile<SavedVote[]>(`${options.dataDir}/${VOTES_FILE}`, { onDamage: () => [] });
   }
 
-  /** See {@linkcode Votes.vote}. */
-  async vote(nodeId: string, request: VoteRequest): Promise<Record<string, string>> {
-    await this.#restored;
-    return this.#votes.vote(nodeId, request, this.#options.nowMs());
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
+  /** See {@linkcode Votes.vote}. Throws if the stored votes cannot be read. */
+  async vote(nodeId: string, request: VoteRequest): Promise<VoteResponse> {
     const { nowMs, log } = this.#options;
-    await this.#restored;
-    const saved = this.#votes.save(nowMs());
-    if (saved.length === 0) return;
-    await this.#file.write(saved)
-      .catch(onFailure(log).error("cannot store the votes on the leases of single workers"));
+    using scope = new AbortScope([], { timeoutMs: STORE_MS });
+    const votes = await untilAborted(this.#votes.get(), scope.signal);
+    votes.vote(nodeId, request, nowMs());
+    await untilAborted(this.#writes.run(), scope.signal)
+      .catch(onFailure(log).warn("cannot store the votes on the leases of single workers"));
+    return { holders: votes.holders(nodeId, request), isStopping: this.#isStopping };
   }
 
-  async #restore(path: string): Promise<void> {
-    const saved = await this.#file.read();
-    if (saved === undefined) return;
-    // After a crash of this agent, the file would be outdated.
-    await Deno.remove(path).catch(ignoreMissing);
-    this.#votes.restore(saved);
+  async list(): Promise<SavedVote[]> {
+    return (await this.#votes.get()).list(this.#options.nowMs());
+  }
+
+  /** Makes all further responses say that this agent is stopping. */
+  announceStop(): void {
+    this.#isStopping = true;
+  }
+
+  async #restore(): Promise<Votes> {
+    const { nowMs, isRevoked } = this.#options;
+    const saved = this.#stored = await this.#file.read() ?? [];
+    return new Votes({ saved, startedMs: nowMs(), isRevoked });
+  }
+
+  async #store(): Promise<void> {
+    const { votes, saved } = (await this.#votes.get()).snapshot(this.#options.nowMs());
+    if (!isDeepStrictEqual(votes, this.#stored)) {
+      this.#stored = undefined;
+      await this.#file.write(votes);
+      this.#stored = votes;
+    }
+    saved();
   }
 }

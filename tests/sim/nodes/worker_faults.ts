@@ -84,7 +84,7 @@ export const OF_WORKERS = {
     }
     for (const machines of [[host], others, world.machines]) {
       await Promise.all(machines.map((machine) => machine.stopAgent()));
-      await world.pass(machines === others ? 2_000 : 3 * WORKER_FAILOVER_MS);
+      await world.pass(2 * WORKER_FAILOVER_MS);
       for (const machine of machines) machine.start();
       await world.pass(2 * WORKER_FAILOVER_MS);
     }
@@ -108,6 +108,41 @@ export const OF_WORKERS = {
     for (const other of others) other.start();
     await world.pass(4 * REPLACED_MS);
     host.start();
+  }),
+  "a worker's agent is the first to return after all stopped at once": round(async (scene) => {
+    const { world, host, others, hosts, stops } = scene;
+    await Promise.all(world.machines.map((machine) => machine.stopAgent()));
+    host.start();
+    await world.pass(REPLACED_MS);
+    // The last member to return has missed that the lease is no longer pinned.
+    for (const other of others) {
+      other.start();
+      await world.pass(WORKER_FAILOVER_MS);
+    }
+    assert.equal(stops(), 0, "the worker is stopped without need");
+    host.powerOff();
+    await world.until("the worker is replaced", () => hosts().length === 1);
+  }),
+  "a worker's agent is stopped, and the other machines lose power": round(async (scene) => {
+    const { world, host, others, stops } = scene;
+    await host.stopAgent();
+    for (const other of others) other.powerOff();
+    for (const other of others) other.start();
+    await world.pass(4 * REPLACED_MS);
+    assert.equal(stops(), 0, "the worker is stopped without need");
+  }),
+  "a worker moves while an agent with a pinned vote is stopped": round(async (scene) => {
+    const { world, host, others: [target, absent], hosts } = scene;
+    await host.stopAgent();
+    await absent.stopAgent();
+    host.start();
+    await world.pass(WORKER_FAILOVER_MS);
+    assert(await world.operate(target, `move mail/cron --to ${target.name}`), "the move fails");
+    absent.start();
+    await world.pass(WORKER_FAILOVER_MS);
+    host.powerOff();
+    await world.pass(REPLACED_MS);
+    assert.deepEqual(hosts().map(({ name }) => name), [target.name], "the vote stays with the old node");
   }),
   "a worker is updated and moved": round(async ({ world, others, hosts }) => {
     for (const version of [2, 3]) assert(await deploy(world, others[0], version), "the update fails");

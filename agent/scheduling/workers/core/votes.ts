@@ -3,97 +3,83 @@ import { WORKER_FAILOVER_MS } from "../../../spec/failover.ts";
 
 export type VoteRequest = Omit<WorkerLeaseRequest, "$typeName">;
 
+export interface SavedVote {
+  key: string;
+  nodeId: string;
+  isPinned: boolean;
+}
+
+interface Vote extends SavedVote {
+  /** The latest request for this vote. Absent if the previous agent has given it. */
+  request?: VoteRequest;
+  untilMs: number;
+  isSaved: boolean;
+}
+
 export interface VotesOptions {
+  /** The votes that the previous agent has stored. */
+  saved: readonly SavedVote[];
   /** When this agent started, in monotonic milliseconds. */
   startedMs: number;
-  /** Reports whether this node reaches all members. */
-  reachesAll(): boolean;
-  /** Returns the incarnation of a node's latest agent that this node knows of, or 0 if it knows of none. */
-  incarnationOf(nodeId: string): bigint;
   isRevoked(nodeId: string): boolean;
 }
 
-/** The votes for one node that an agent leaves to its successor. */
-export interface SavedVotes {
-  nodeId: string;
-  keys: string[];
-  /** The incarnation of that node's agent if it has stopped, otherwise 0. */
-  incarnation: number;
-}
-
-interface Given {
-  /** The node's latest request. Absent if the previous agent has given these votes. */
-  request?: VoteRequest;
-  keys: Set<string>;
-  untilMs: number;
-  /** If set, the votes do not expire before a later incarnation of the node is known, or the node is revoked. */
-  keptFor?: bigint;
-}
-
 /**
- * One node's votes on the leases of single workers. It gives its vote on a key to one node at a time, until
- * that node releases the lease or has not renewed it for {@linkcode WORKER_FAILOVER_MS}.
+ * One node's votes on the leases of single workers. It gives its vote on a key to one node at a time, until that
+ * node releases the lease or has not renewed it for {@linkcode WORKER_FAILOVER_MS}. A pinned vote does not expire
+ * unless its node is revoked. A vote is confirmed only once it is stored, so that no crash breaks that promise.
  */
 export class Votes {
-  readonly #options: VotesOptions;
-  /** By node id, the keys for which that node has this node's vote. */
-  readonly #given = new Map<string, Given>();
+  readonly #isRevoked: VotesOptions["isRevoked"];
+  readonly #votes: Map<string, Vote>;
 
-  constructor(options: VotesOptions) {
-    this.#options = options;
+  constructor({ saved, startedMs, isRevoked }: VotesOptions) {
+    const untilMs = startedMs + WORKER_FAILOVER_MS;
+    this.#isRevoked = isRevoked;
+    this.#votes = new Map(saved.map((vote) => [vote.key, { ...vote, untilMs, isSaved: true }]));
   }
 
-  /** Handles a node's request. Returns, by key, the id of the node that has the vote afterwards. */
-  vote(nodeId: string, request: VoteRequest, nowMs: number): Record<string, string> {
-    const { startedMs, reachesAll } = this.#options;
-    this.#expire(nowMs);
-    const last = this.#given.get(nodeId)?.request;
-    if (last?.incarnation === request.incarnation && last.sequence >= request.sequence) return {};
-    // A crash loses the votes, so the previous agent may have given one to a node that is now cut off.
-    const mayHaveVoted = nowMs - startedMs < WORKER_FAILOVER_MS && !reachesAll();
-    const asked = [...request.held, ...mayHaveVoted ? [] : request.wanted];
-    this.#given.delete(nodeId);
-    // A lease may have changed hands while this agent was stopped.
-    for (const given of this.#given.values()) {
-      if (given.request === undefined) given.keys = given.keys.difference(new Set(request.held));
+  /** Replaces the votes for a node with those that it asks for, as far as no other node has them. */
+  vote(nodeId: string, request: VoteRequest, nowMs: number): void {
+    const own = this.list(nowMs).filter((vote) => vote.nodeId === nodeId).map(({ key }) => key);
+    const asked = new Set(request.keys);
+    for (const key of asked.union(new Set(own))) {
+      const vote = this.#votes.get(key);
+      if (vote !== undefined && (vote.nodeId !== nodeId || isOlder(request, vote.request))) continue;
+      const renewed = {
+        request,
+        isPinned: request.pinned.includes(key),
+        untilMs: nowMs + WORKER_FAILOVER_MS,
+      };
+      if (!asked.has(key)) this.#votes.delete(key);
+      else if (vote !== undefined && (vote.isPinned || !renewed.isPinned)) Object.assign(vote, renewed);
+      else this.#votes.set(key, { ...renewed, key, nodeId, isSaved: false });
     }
-    const holderOf = (key: string) => this.#given.entries().find(([, { keys }]) => keys.has(key))?.[0];
-    const holders = Object.fromEntries(asked.map((key) => [key, holderOf(key) ?? nodeId]));
-    this.#given.set(nodeId, {
-      request,
-      keys: new Set(asked.filter((key) => holders[key] === nodeId)),
-      untilMs: nowMs + WORKER_FAILOVER_MS,
-      keptFor: request.isStopping ? request.incarnation : undefined,
-    });
-    return holders;
+  }
+
+  /** Returns the response to a request that {@linkcode vote} has handled: by key, the node that has the vote. */
+  holders(nodeId: string, request: VoteRequest): Record<string, string> {
+    const votes = request.keys.flatMap((key) => this.#votes.get(key) ?? [])
+      .filter((vote) => vote.nodeId !== nodeId || (vote.isSaved && vote.request === request));
+    return Object.fromEntries(votes.map(({ key, nodeId }) => [key, nodeId]));
   }
 
   /** Returns the votes that are in force. */
-  save(nowMs: number): SavedVotes[] {
-    this.#expire(nowMs);
-    return [...this.#given].filter(([, { keys }]) => keys.size > 0)
-      .map(([nodeId, { keys, keptFor = 0n }]) => ({ nodeId, keys: [...keys], incarnation: Number(keptFor) }));
+  list(nowMs: number): SavedVote[] {
+    for (const [key, { nodeId, isPinned, untilMs }] of this.#votes) {
+      if (nowMs >= untilMs && (!isPinned || this.#isRevoked(nodeId))) this.#votes.delete(key);
+    }
+    return [...this.#votes.values()].map(({ key, nodeId, isPinned }) => ({ key, nodeId, isPinned }));
   }
 
-  /**
-   * Adopts the previous agent's votes, before the first request. A stopped agent does not count toward a majority,
-   * so their holders may have renewed the leases alone. A vote therefore stays while nothing is known of its holder.
-   */
-  restore(saved: readonly SavedVotes[]): void {
-    for (const { nodeId, keys, incarnation } of saved) {
-      this.#given.set(nodeId, { keys: new Set(keys), untilMs: -Infinity, keptFor: BigInt(incarnation) });
-    }
+  /** Returns the votes to store, and the function to call once they are on disk. */
+  snapshot(nowMs: number): { votes: SavedVote[]; saved(): void } {
+    const [votes, included] = [this.list(nowMs), [...this.#votes.values()]];
+    return { votes, saved: () => included.forEach((vote) => vote.isSaved = true) };
   }
+}
 
-  #expire(nowMs: number): void {
-    const { incarnationOf, isRevoked } = this.#options;
-    for (const [id, given] of this.#given) {
-      if (given.keptFor !== undefined && !isRevoked(id)) {
-        // An agent that is back has the time of one lease to renew the leases of its running workers.
-        if (incarnationOf(id) > given.keptFor) {
-          this.#given.set(id, { ...given, keptFor: undefined, untilMs: nowMs + WORKER_FAILOVER_MS });
-        }
-      } else if (nowMs >= given.untilMs) this.#given.delete(id);
-    }
-  }
+function isOlder({ incarnation, sequence }: VoteRequest, other: VoteRequest | undefined): boolean {
+  if (other === undefined) return false;
+  return incarnation === other.incarnation ? sequence < other.sequence : incarnation < other.incarnation;
 }

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/worker_lease.proto.
  */
 export const file_hypercore_v1_worker_lease: GenFile = /*@__PURE__*/
-  fileDesc("Ch9oeXBlcmNvcmUvdjEvd29ya2VyX2xlYXNlLnByb3RvEgxoeXBlcmNvcmUudjEibgoSV29ya2VyTGVhc2VSZXF1ZXN0EhMKC2luY2FybmF0aW9uGAEgASgEEhAKCHNlcXVlbmNlGAIgASgNEgwKBGhlbGQYAyADKAkSDgoGd2FudGVkGAQgAygJEhMKC2lzX3N0b3BwaW5nGAUgASgIIoYBChNXb3JrZXJMZWFzZVJlc3BvbnNlEj8KB2hvbGRlcnMYASADKAsyLi5oeXBlcmNvcmUudjEuV29ya2VyTGVhc2VSZXNwb25zZS5Ib2xkZXJzRW50cnkaLgoMSG9sZGVyc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEyYQoSV29ya2VyTGVhc2VTZXJ2aWNlEksKBFZvdGUSIC5oeXBlcmNvcmUudjEuV29ya2VyTGVhc2VSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLldvcmtlckxlYXNlUmVzcG9uc2ViBnByb3RvMw");
+  fileDesc("Ch9oeXBlcmNvcmUvdjEvd29ya2VyX2xlYXNlLnByb3RvEgxoeXBlcmNvcmUudjEiWQoSV29ya2VyTGVhc2VSZXF1ZXN0EhMKC2luY2FybmF0aW9uGAEgASgEEhAKCHNlcXVlbmNlGAIgASgNEgwKBGtleXMYAyADKAkSDgoGcGlubmVkGAQgAygJIpsBChNXb3JrZXJMZWFzZVJlc3BvbnNlEj8KB2hvbGRlcnMYASADKAsyLi5oeXBlcmNvcmUudjEuV29ya2VyTGVhc2VSZXNwb25zZS5Ib2xkZXJzRW50cnkSEwoLaXNfc3RvcHBpbmcYAiABKAgaLgoMSG9sZGVyc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiGgoYUmVuZXdXb3JrZXJMZWFzZXNSZXF1ZXN0IhsKGVJlbmV3V29ya2VyTGVhc2VzUmVzcG9uc2UyuwEKEldvcmtlckxlYXNlU2VydmljZRJLCgRWb3RlEiAuaHlwZXJjb3JlLnYxLldvcmtlckxlYXNlUmVxdWVzdBohLmh5cGVyY29yZS52MS5Xb3JrZXJMZWFzZVJlc3BvbnNlElgKBVJlbmV3EiYuaHlwZXJjb3JlLnYxLlJlbmV3V29ya2VyTGVhc2VzUmVxdWVzdBonLmh5cGVyY29yZS52MS5SZW5ld1dvcmtlckxlYXNlc1Jlc3BvbnNlYgZwcm90bzM");
 
 /**
  * A lease's key is the slot id of a replica, or the id of a standalone workload.
@@ -33,25 +33,18 @@ export type WorkerLeaseRequest = Message<"hypercore.v1.WorkerLeaseRequest"> & {
   sequence: number;
 
   /**
-   * Keys of the leases that the caller holds.
+   * Keys of the leases that the caller holds or waits for.
    *
-   * @generated from field: repeated string held = 3;
+   * @generated from field: repeated string keys = 3;
    */
-  held: string[];
+  keys: string[];
 
   /**
-   * Keys of the leases that the caller waits for.
+   * Those of the keys whose votes must not expire.
    *
-   * @generated from field: repeated string wanted = 4;
+   * @generated from field: repeated string pinned = 4;
    */
-  wanted: string[];
-
-  /**
-   * Whether the calling agent stops, while its workers keep running. The votes then last until it is back.
-   *
-   * @generated from field: bool is_stopping = 5;
-   */
-  isStopping: boolean;
+  pinned: string[];
 };
 
 /**
@@ -71,6 +64,13 @@ export type WorkerLeaseResponse = Message<"hypercore.v1.WorkerLeaseResponse"> & 
    * @generated from field: map<string, string> holders = 1;
    */
   holders: { [key: string]: string };
+
+  /**
+   * Whether the called agent is stopping, and so will not renew these votes.
+   *
+   * @generated from field: bool is_stopping = 2;
+   */
+  isStopping: boolean;
 };
 
 /**
@@ -79,6 +79,32 @@ export type WorkerLeaseResponse = Message<"hypercore.v1.WorkerLeaseResponse"> & 
  */
 export const WorkerLeaseResponseSchema: GenMessage<WorkerLeaseResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_worker_lease, 1);
+
+/**
+ * @generated from message hypercore.v1.RenewWorkerLeasesRequest
+ */
+export type RenewWorkerLeasesRequest = Message<"hypercore.v1.RenewWorkerLeasesRequest"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.RenewWorkerLeasesRequest.
+ * Use `create(RenewWorkerLeasesRequestSchema)` to create a new message.
+ */
+export const RenewWorkerLeasesRequestSchema: GenMessage<RenewWorkerLeasesRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_worker_lease, 2);
+
+/**
+ * @generated from message hypercore.v1.RenewWorkerLeasesResponse
+ */
+export type RenewWorkerLeasesResponse = Message<"hypercore.v1.RenewWorkerLeasesResponse"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.RenewWorkerLeasesResponse.
+ * Use `create(RenewWorkerLeasesResponseSchema)` to create a new message.
+ */
+export const RenewWorkerLeasesResponseSchema: GenMessage<RenewWorkerLeasesResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_worker_lease, 3);
 
 /**
  * Between members: the leases without which a single worker does not run. See agent/scheduling/workers/mod.ts.
@@ -96,6 +122,16 @@ export const WorkerLeaseService: GenService<{
     methodKind: "unary";
     input: typeof WorkerLeaseRequestSchema;
     output: typeof WorkerLeaseResponseSchema;
+  },
+  /**
+   * Makes the called node ask its voters and the calling node for their votes, and returns after that.
+   *
+   * @generated from rpc hypercore.v1.WorkerLeaseService.Renew
+   */
+  renew: {
+    methodKind: "unary";
+    input: typeof RenewWorkerLeasesRequestSchema;
+    output: typeof RenewWorkerLeasesResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_worker_lease, 0);
