@@ -29,6 +29,10 @@ Deno.test("reading a marked tree, or writing beside it, is no change", async () 
   assert(await isUnchangedBy("cat data/a/b/file; ls -R data; : >>data/a/b/file; echo 2 >data/link"));
 });
 
+Deno.test("giving the top directory the owner and mode that it has is no change", async () => {
+  assert(await isUnchangedBy("chown --reference=data data; chmod --reference=data data"));
+});
+
 Deno.test("a mark notices every kind of change, at any depth", async () => {
   const scripts = [
     "echo 2 >data/a/b/file",
@@ -37,6 +41,11 @@ Deno.test("a mark notices every kind of change, at any depth", async () => {
     "mv data/a/b data/a/c",
     "chmod 600 data/a/b/file",
     "touch data/a/new; rm data/a/new",
+    "chmod 711 data",
+    "touch data/new; rm data/new",
+    "rm data/link; touch -d @1000.5 data",
+    "mv data/a data/c; touch -d @1000.5 data",
+    "mv beside data/link; touch -d @1000.5 data",
     "rm -r data",
     "mv data away; ln -s empty data",
   ];
