@@ -165,6 +165,8 @@ export interface ContainerEngine extends AsyncDisposable {
    * CreateOptions.footprint}. Can be slow, because it visits the files of the writable mounts.
    */
   footprint(id: string, options?: { signal?: AbortSignal }): Promise<Footprint>;
+  /** Stops keeping track of a container's footprint, which is unknown from then on. */
+  forgetFootprint(id: string): void;
   /** Replaces a container's network rules. The new rules apply immediately and after restarts. `undefined` removes all rules. */
   setNetworkRules(id: string, rules: NetworkRules | undefined): Promise<void>;
   /**

@@ -125,6 +125,10 @@ export class WorkloadManager implements AsyncDisposable {
     };
   }
 
+  forgetFootprint(id: string): void {
+    this.#context.options.engine.forgetFootprint(id);
+  }
+
   /** Returns those of the given workloads that listen on a socket; see {@linkcode findListeners}. */
   findListeners(ids: readonly string[]): Promise<string[]> {
     return findListeners(this.#context, ids);

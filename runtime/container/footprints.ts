@@ -6,20 +6,12 @@ import { CRUN_RUNTIME, DEFAULT_RUNTIME } from "../catalog/plans.ts";
 import { isDirectoryMount } from "../volumes/container_mounts.ts";
 import { FileMark } from "../volumes/file_mark.ts";
 
-/** Time after which a container's connections are no longer watched, and count as unknown, in milliseconds. */
-export const WATCH_MS = 30 * 60_000;
-
-interface Watched {
-  mark: FileMark;
-  connections?: { watch: PeerWatch; timer: ReturnType<typeof setTimeout> };
-}
-
 /**
  * Keeps track of what containers may have done to data since their creation. Nothing is stored, so a restarted
  * agent knows no footprint.
  */
 export class Footprints implements Disposable {
-  readonly #watched = new Map<string, Watched>();
+  readonly #watched = new Map<string, { mark: FileMark; connections?: PeerWatch }>();
 
   /**
    * Begins a container's footprint, just before its program starts. `mounts` are its resolved mounts. Leaves out a
@@ -35,27 +27,24 @@ export class Footprints implements Disposable {
     const written = mounts.filter((mount) => isDirectoryMount(mount) && !mount.options.includes("ro"));
     const mark = await FileMark.set(written.map(({ source }) => source));
     if (mark === undefined) return;
-    const watch = watchesPeers && spec.networkMode === undefined ? new PeerWatch() : undefined;
-    const connections = watch && { watch, timer: setTimeout(() => watch[Symbol.dispose](), WATCH_MS) };
+    const connections = watchesPeers && spec.networkMode === undefined ? new PeerWatch() : undefined;
     this.#watched.set(spec.id, { mark, connections });
   }
 
   /** Notes the network in which a container's program is about to start. */
   follow(id: string, { hostInterface = "" }: ContainerNetwork): void {
-    this.#watched.get(id)?.connections?.watch.follow(hostInterface);
+    this.#watched.get(id)?.connections?.follow(hostInterface);
   }
 
   /** Implements `ContainerEngine.footprint`. */
   async read(id: string, { signal }: { signal?: AbortSignal } = {}): Promise<Footprint> {
     const { mark, connections } = this.#watched.get(id) ?? {};
     const areFilesUnchanged = await mark?.isUnchanged({ signal }) ?? false;
-    return { areFilesUnchanged, peers: connections?.watch.peers() };
+    return { areFilesUnchanged, peers: connections?.peers() };
   }
 
   forget(id: string): void {
-    const connections = this.#watched.get(id)?.connections;
-    clearTimeout(connections?.timer);
-    connections?.watch[Symbol.dispose]();
+    this.#watched.get(id)?.connections?.[Symbol.dispose]();
     this.#watched.delete(id);
   }
 

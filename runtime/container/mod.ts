@@ -308,6 +308,10 @@ export class ContainerdEngine implements ContainerEngine {
     return this.#context.footprints.read(id, options);
   }
 
+  forgetFootprint(id: string): void {
+    this.#context.footprints.forget(id);
+  }
+
   async metrics(id: string, options: MetricsOptions = {}): Promise<ContainerMetrics> {
     checkId("measure", id);
     const metrics = await this.#metrics.read(id, options);

@@ -89,6 +89,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   readonly workerImages = new Set<string>();
   /** Footprints of containers, by image reference. Those of other images are unknown. */
   readonly footprints = new Map<string, Footprint>();
+  readonly #untracked = new Set<string>();
   /** Digests by image reference; may change between calls, as after a push of the same tag. */
   readonly digests = new Map<string, string>();
   /** Health checks of images, by image reference. */
@@ -345,7 +346,12 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   }
 
   async footprint(id: string): Promise<Footprint> {
-    return this.footprints.get((await this.get(id)).image) ?? { areFilesUnchanged: false };
+    const known = this.#untracked.has(id) ? undefined : this.footprints.get((await this.get(id)).image);
+    return known ?? { areFilesUnchanged: false };
+  }
+
+  forgetFootprint(id: string): void {
+    this.#untracked.add(id);
   }
 
   async setNetworkRules(id: string, rules: NetworkRules | undefined): Promise<void> {

@@ -77,7 +77,15 @@ Deno.test("an earlier image starts on the data of a later one only with consent"
     );
     await until("the old version runs", () => states() === "db:1 running");
     await untilRecordsAgree(nodes);
+    engine.footprints.set("db:1", { areFilesUnchanged: true });
     assert.equal(await deploy({ application: shop("db:1", ["A=1"]) }), "");
+    await untilRecordsAgree(nodes);
+    const [{ id }] = await engine.list();
+    assert.deepEqual(
+      await engine.footprint(id),
+      { areFilesUnchanged: false },
+      "the watch ends with the rollout",
+    );
     engine.footprints.clear();
   });
 

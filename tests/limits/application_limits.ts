@@ -12,7 +12,6 @@ import * as apps from "../../agent/apps/core/limits.ts";
 import { MAX_BACKUP_VOLUMES } from "../../agent/spec/backup_plan.ts";
 import { MAX_REPLICAS } from "../../agent/spec/limits.ts";
 import * as compose from "../../cli/compose/limits.ts";
-import { WATCH_MS } from "../../runtime/container/footprints.ts";
 import { MAX_JSON_DEPTH } from "../../runtime/lib/json.ts";
 import { SEARCH_MS } from "../../runtime/volumes/file_mark.ts";
 import { deployments, type Input, type Limit, service, times } from "./limit.ts";
@@ -165,7 +164,6 @@ export const APPLICATION_LIMITS: Limit[] = [
       up(`${WEB}    command: [${'"$A",'.repeat(size / 131_072)}]\n`, { ".env": `A=${"x".repeat(131_072)}` }),
   },
   { what: "search for changed files after a failed update", value: SEARCH_MS, unit: "ms" },
-  { what: "time for which a new replica's connections are watched", value: WATCH_MS, unit: "ms" },
 ];
 
 export const REQUEST_LIMITS: Limit[] = [

@@ -14,7 +14,7 @@ export interface AppWatcherOptions {
   controller: Pick<AppController, "wake">;
   replicaBackups: { adjust(application: string): void };
   core: Pick<ClusterCore, "serve" | "replicas" | "rulesChanged">;
-  manager: Pick<WorkloadManager, "endBackoff" | "list" | "makeExitFinal">;
+  manager: Pick<WorkloadManager, "endBackoff" | "forgetFootprint" | "list" | "makeExitFinal">;
   driver: Pick<CoreDriver, "input">;
   local: Pick<LocalNode, "changed">;
   log: Log;
@@ -55,8 +55,10 @@ export class AppWatcher {
 
   /** Handles a record of an application that this node or another one has written. */
   recordsChanged(application: string): void {
-    const { store, local } = this.#options;
+    const { store, local, manager } = this.#options;
     this.#route(application);
+    // No inquiry asks about a serving replica, and watching its connections slows down each of its packets.
+    for (const id of store.rollout(application)?.value.servingIds ?? []) manager.forgetFootprint(id);
     // If the application was converted from a standalone workload, publish this node's list of workloads
     // again, so that it shows that workload as a replica.
     if (store.record(application)?.adoptedId) local.changed();
