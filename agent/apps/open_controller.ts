@@ -37,6 +37,7 @@ export function openController(
     enrolled,
     volumeRecords,
     recordSync,
+    isMachineUp: (id) => options.tunnel ? !options.tunnel.isCutOff(id) : core.agentlessProxy(id).isUp,
   });
   const changes = appChanges(node, { ...options, appsView });
   const controller = cluster.afterLeave.use(

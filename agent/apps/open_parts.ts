@@ -38,6 +38,8 @@ export interface AppsOptions {
   storage: StorageSubsystem;
   scheduling: SchedulingSubsystem;
   calls: Calls;
+  /** Absent if the nodes share one network. */
+  tunnel?: { isCutOff(nodeId: string): boolean };
 }
 
 /** What the controller, the backups and the service of applications share. */

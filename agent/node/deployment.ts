@@ -7,6 +7,7 @@ import { type Apps, openApps } from "../apps/mod.ts";
 import { type Calls, openCalls } from "../calls/mod.ts";
 import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
 import type { PortAccessRecorder } from "../network/ports/access/recorder.ts";
+import type { NodeTunnel } from "../network/tunnel/mod.ts";
 import { ownLogTag } from "../operations/logs/log_tag.ts";
 import { openLogs } from "../operations/logs/mod.ts";
 import type { Audit } from "../rpc/audit_entry.ts";
@@ -28,6 +29,7 @@ export interface DeploymentOptions
   desired: DesiredState;
   discovery: PrivateNetworks;
   portAccess: PortAccessRecorder;
+  tunnel: NodeTunnel | undefined;
   /** Returns the tags that the API adds to this node's published state. */
   apiTags: () => Record<string, string>;
 }

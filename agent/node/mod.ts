@@ -230,6 +230,7 @@ export async function startNode(
     discovery,
     entry: network.entry,
     portAccess: network.portAccess,
+    tunnel: network.tunnel,
     apiTags: () => later.apiTags,
   });
   const operations = openOperations(node, {

@@ -115,7 +115,6 @@ export class AppNode implements AppsView {
   primariesOf = () => [];
   absentPrimary = () => undefined;
   absentNodes = () => [];
-  hasLeft = () => false;
   declaredBy = () => [];
   isLive = (nodeId: string) => this.#agent.core.unreachable([nodeId]).length === 0;
 

@@ -46,7 +46,6 @@ export interface AppsView {
   isStopped(id: string): boolean;
   isCordoned(nodeId: string): boolean;
   isLive(nodeId: string): boolean;
-  hasLeft: Situation["hasLeft"];
   liveNodes: Situation["liveNodes"];
   primariesOf: Situation["primariesOf"];
   absentPrimary: Situation["absentPrimary"];
@@ -252,7 +251,6 @@ export class AppsCore {
       isKnown: (revision) => view.revision(application, revision) !== undefined,
       isCordoned: (nodeId) => view.isCordoned(nodeId),
       isLive: (nodeId) => view.isLive(nodeId),
-      hasLeft: (nodeId) => view.hasLeft(nodeId),
       liveNodes: () => view.liveNodes(),
       primariesOf: (volumes) => view.primariesOf(volumes),
       absentPrimary: (volumes) => view.absentPrimary(volumes),

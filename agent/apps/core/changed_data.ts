@@ -78,15 +78,20 @@ export function replicasToStop(situation: Situation, partial: AppRevision): Desi
     each,
   ) => [each.replica.release.service.name, ...each.outdated]);
   const isHopeless = (step: string) => memory.failureOf(step)?.isFinal || memory.failureOf(step)?.hasRun;
+  // The inquiry stops a crashing replica too, and its controller may have failed since.
+  const crashes = (id: string) =>
+    isCrashing(instances.get(id)) ||
+    (instances.get(id)?.workload.status === "stopped" && rollout.inquiredIds.includes(id) &&
+      !rollout.pausedIds.includes(id));
   const isBroken = (id: string) =>
-    isStopped(id) || instances.get(id)?.workload.status === "failed" || isCrashing(instances.get(id)) ||
+    isStopped(id) || instances.get(id)?.workload.status === "failed" || crashes(id) ||
     (!instances.has(id) && [`pull ${id}`, `start ${id}`].some(isHopeless));
   const services = partial.services.filter(({ service, replicaIds }) =>
     names.includes(service.name) && replicaIds.some((id) => !rollout.servingIds.includes(id) && isBroken(id))
   );
   return desiredReplicas({ services }).filter(({ id }) =>
     !rollout.servingIds.includes(id) && !hasCompleted(situation, id) &&
-    (!instances.has(id) || isCrashing(instances.get(id)))
+    (!instances.has(id) || crashes(id))
   );
 }
 
@@ -101,7 +106,7 @@ export function mayHaveStarted(situation: Situation, { id, release }: DesiredRep
   const { rollout, serving, instances, memory, isStopped, isLive, absentNodes } = situation;
   const instance = instances.get(id);
   const step = `start ${id}`;
-  if (memory.failureOf(step)?.hasRun) return true;
+  if (memory.failureOf(step)?.hasRun || rollout.inquiredIds.includes(id)) return true;
   if (instance !== undefined) {
     const { status, startedAtMs, generation } = instance.workload;
     // The result of a failed start can arrive before the state of the replica's node.

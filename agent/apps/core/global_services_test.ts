@@ -56,7 +56,6 @@ function stepsOf(services: MessageInitShape<typeof ServiceSchema>[], live: strin
       primariesOf: () => [],
       absentPrimary: () => undefined,
       absentNodes: () => [],
-      hasLeft: () => false,
       declaredBy: () => [],
     });
 }

@@ -88,6 +88,7 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
     completedIds,
     suspendedIds: before?.suspendedIds,
     leftStoppedIds: before?.leftStoppedIds,
+    pausedIds: before?.pausedIds.filter((id) => servingIds.includes(id)),
     failedIds: before?.failedIds,
     ...before?.phase !== "done" && { addedIds: before?.addedIds, drainedIds: before?.drainedIds },
     failures: isAbandoned ? withFailure(failures, before.revision, problem) : failures,
@@ -106,6 +107,7 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
  */
 function roll(situation: Situation): AppStep[] {
   const { rollout, instances, target, memory, nowMs } = situation;
+  if (rollout.inquiredIds.length > 0) return [conclude(situation, { problem: rollout.problem })];
   const serving = new Set(rollout.servingIds);
   const desired = desiredReplicas(target);
   const starts = new StartPlan(situation, desired);
@@ -296,7 +298,10 @@ function keep(
   else steps.push(...followNodes(situation));
   const completedIds = desired.map(({ id }) => id).filter((id) => hasCompleted(situation, id));
   const observed = { instances, suspendedIds: rollout.suspendedIds };
-  const suspendedIds = desired.map(({ id }) => id).filter((id) => isStoppedInPlace(id, observed));
+  const suspendedIds = desired.map(({ id }) => id).filter((id) =>
+    isStoppedInPlace(id, observed) && !rollout.pausedIds.includes(id)
+  );
+  const { paused, pausedIds } = endPauses(situation, rollout.pausedIds.filter((id) => isDesired.has(id)));
   const failedIds = failedForGood(situation, desired);
   const started = unstarted.filter((id) => instances.has(id));
   if (started.length > 0) {
@@ -305,6 +310,8 @@ function keep(
       kind: "write",
       rollout: { ...rollout, addedIds, servingIds: [...rollout.servingIds, ...started] },
     });
+  } else if (paused.length > 0) {
+    steps.push({ kind: "write", paused, rollout: { ...rollout, pausedIds } });
   } else if (completedIds.some((id) => !rollout.completedIds.includes(id))) {
     steps.push({ kind: "write", rollout: { ...rollout, completedIds } });
   } else if (suspendedIds.join() !== rollout.suspendedIds.join()) {
@@ -450,38 +457,67 @@ function succeeded(situation: Situation, desired: readonly DesiredReplica[]): Ap
 }
 
 /**
- * Returns the step that marks a rollout as failed. New replicas that are running with persistent data must be
- * kept rather than rolled back. While it is still unclear which replicas those are, returns no step for a
- * limited time. A new image that has started on data and crashes is left stopped. All of that applies
- * only if the step's inquiry does not find the data untouched.
+ * Returns the step that handles the failure of a replica. While it is still unclear which new replicas keep
+ * running with persistent data, returns no step for a limited time.
  */
 function failed(situation: Situation, { id, slot, release }: DesiredReplica, reason: string): AppStep[] {
-  const { revision, instances, memory, nowMs } = situation;
+  const { instances, memory, nowMs } = situation;
   if (isUndecided(situation) && !memory.hasHeld("undecided", UNDECIDED_MS, nowMs)) return [];
   const problem = `replica ${slot} of "${release.service.name}": ${reason}`;
-  const failures = withFailure(situation.rollout.failures, revision, problem);
-  const outcome = { phase: "failed", problem, failures, changedAtMs: BigInt(nowMs) } as const;
+  return [conclude(situation, { problem, logsOf: instances.has(id) ? id : undefined })];
+}
+
+/**
+ * Returns the step that marks a rollout as failed. New replicas that are running with persistent data are kept
+ * rather than rolled back. A new image that has started on data and crashes is left stopped. All of that applies
+ * only if the step's inquiry does not find the data untouched.
+ */
+function conclude(situation: Situation, { problem, logsOf }: { problem: string; logsOf?: string }): AppStep {
+  const { revision, instances, nowMs } = situation;
+  const outcome = {
+    phase: "failed" as const,
+    problem,
+    failures: withFailure(situation.rollout.failures, revision, problem),
+    changedAtMs: BigInt(nowMs),
+    inquiredIds: [],
+    pausedIds: [],
+  };
   const undone = { ...situation.rollout, ...outcome };
-  const logsOf = instances.has(id) ? id : undefined;
   const kept = keptReplicas(situation);
-  if (kept.length === 0) return [{ kind: "write", rollout: undone, logsOf }];
+  if (kept.length === 0) return { kind: "write", rollout: undone, logsOf };
   const { rollout, partial } = partialRevision(situation, kept);
   const stoppedIds = replicasToStop(situation, partial).map((each) => each.id);
-  const inquiry = inquiryOf(situation);
-  return [{
+  const { paused, pausedIds } = endPauses(
+    situation,
+    rollout.pausedIds.filter((id) => !stoppedIds.includes(id)),
+  );
+  return {
     kind: "write",
     partial,
     crashing: stoppedIds.flatMap((id) => instances.get(id) ?? []),
+    paused,
     rollout: {
       ...rollout,
       ...outcome,
+      pausedIds,
       servingIds: [...new Set([...rollout.servingIds, ...stoppedIds])],
       suspendedIds: [...rollout.suspendedIds, ...stoppedIds],
       leftStoppedIds: [...rollout.leftStoppedIds, ...stoppedIds],
     },
-    inquiry: inquiry && { ...inquiry, rollout: { ...undone, isUntouched: true } },
+    inquiry: inquiryOf(situation, { undone, crashingIds: stoppedIds }),
     logsOf,
-  }];
+  };
+}
+
+/** Splits the replicas that an inquiry has stopped into those that can start now, and the ids of the others. */
+function endPauses(
+  { instances }: Situation,
+  ids: readonly string[],
+): { paused: ListedInstance[]; pausedIds: string[] } {
+  return {
+    paused: ids.flatMap((id) => instances.get(id) ?? []).filter(({ isLive }) => isLive),
+    pausedIds: ids.filter((id) => !instances.get(id)?.isLive),
+  };
 }
 
 /** Maximum length of the stored reason for a failed rollout, characters. */

@@ -46,7 +46,8 @@ function runningWriters(situation: Situation): DesiredReplica[] {
     // Count a replica as running while it is restarted after a failed health check. The agent stopped it, so
     // it has not crashed.
     const isInterrupted = workload.status === "backing-off" && workload.exitReason === "unhealthy";
-    return isRunning(workload) || isFailingOver || isInterrupted;
+    const isPaused = workload.status === "stopped" && situation.rollout.pausedIds.includes(id);
+    return isRunning(workload) || isFailingOver || isInterrupted || isPaused;
   });
 }
 

@@ -32,8 +32,6 @@ export interface Situation {
   isKnown(revision: string): boolean;
   isCordoned(nodeId: string): boolean;
   isLive(nodeId: string): boolean;
-  /** Reports whether a node's agent was stopped on purpose, which leaves its containers running. */
-  hasLeft(nodeId: string): boolean;
   liveNodes(): readonly LiveNode[];
   /** Returns the ids of the nodes that have one of these volumes. */
   primariesOf(volumes: readonly string[]): string[];
@@ -42,8 +40,9 @@ export interface Situation {
   /**
    * Returns the unreachable members, each with the workloads that it last reported. These include workloads that
    * were stopped since, which the member may not know. `workloads` is absent if no report is known.
+   * `isMachineUp` means that only the member's agent is away, so that its containers can still use the network.
    */
-  absentNodes(): { name: string; workloads?: readonly WorkloadState[] }[];
+  absentNodes(): { name: string; isMachineUp: boolean; workloads?: readonly WorkloadState[] }[];
   /** Returns the names of the volumes that were declared by the images of a replica slot. */
   declaredBy(slotId: string): string[];
   memory: AppMemory;
@@ -71,12 +70,14 @@ export interface AbsentPrimary {
   lacksMajority?: boolean;
 }
 
-/** The new replicas whose footprints decide whether a failed update goes back; see untouched_data.ts. */
+/** A question to the nodes of new replicas, whose footprints decide whether a failed update goes back; see untouched_data.ts. */
 export interface Inquiry {
-  replicas: ListedInstance[];
-  /** Those of `replicas` that must have stopped for their footprints to be final. */
+  /** The replicas to stop before any footprint is read. */
   toStop: ListedInstance[];
+  toAsk: ListedInstance[];
   isUntouched(instance: ListedInstance, footprint: Footprint): boolean;
+  /** The state to store if all footprints are clean. */
+  rollout: AppRollout;
 }
 
 /** A step of a rollout or removal. */
@@ -119,7 +120,7 @@ export type AppStep =
   /**
    * Stores the state of a rollout. If the rollout has failed, `logsOf` is the replica that caused the
    * failure, whose last log lines are stored too. `partial` is a revision to store first, under the key
-   * `rollout.serving`. `crashing` are replicas to stop in place before that. If `inquiry` finds the data
+   * `rollout.serving`. `crashing` are replicas to stop in place before that, and `paused` are replicas to start again. If `inquiry` finds the data
    * untouched, its own `rollout` is stored instead, without a partial revision.
    */
   | {
@@ -128,7 +129,8 @@ export type AppStep =
     logsOf?: string;
     partial?: AppRevision;
     crashing?: ListedInstance[];
-    inquiry?: Inquiry & { rollout: AppRollout };
+    paused?: ListedInstance[];
+    inquiry?: Inquiry;
   }
   /** Replaces replicas of the desired revision that were stopped permanently. */
   | { kind: "replace"; ids: readonly string[] }

@@ -31,7 +31,7 @@ import { absentWriterReason, exclusiveShares, writeSameShare } from "../../spec/
 import { hasEnded } from "../../cluster/core/instances.ts";
 import { decideFailover, failoverOf } from "../../spec/failover.ts";
 import { imageOf } from "./image_versions.ts";
-import { MISSING_MS, SWEEP_MS, UNREACHABLE_MS } from "./limits.ts";
+import { MISSING_MS, RETRY_MS, SWEEP_MS, UNREACHABLE_MS } from "./limits.ts";
 import { isBeingStopped, isHealthOptional } from "./readiness.ts";
 import { RollingUpdate } from "./rolling_update.ts";
 import { SetTurns } from "./set_turns.ts";
@@ -172,23 +172,7 @@ export class StartPlan {
    * cannot start workloads, the volumes fail over to a mirror.
    */
   rollOut(replica: DesiredReplica): void {
-    const { memory, nowMs, isStopped, hasLeft } = this.#situation;
-    // An old replica on an unreachable node may still use a database. It can be stopped once its node is back
-    // or it has failed over. If only the node's agent was stopped, the replica is known to keep running.
-    const absent = this.#onSameDatabase(replica).filter(({ isLive, workload }) =>
-      !isLive && !isStopped(workload.id)
-    );
-    const isAwaited = ({ workload }: ListedInstance) =>
-      !memory.hasHeld(`absent ${workload.id}`, UNREACHABLE_MS, nowMs);
-    if (absent.filter(isAwaited).length > 0) return;
-    const running = absent.find(({ nodeId, workload }) => hasLeft(nodeId) && workload.status === "running");
-    if (running !== undefined) {
-      const reason =
-        `an old replica may still use its database from node "${running.nodeName}", whose agent ` +
-        `is stopped; start that agent or, if the node is off for good, ${adviseNodeLost(running.nodeName)}`;
-      this.refusal = { replica, reason };
-      return;
-    }
+    if (this.#awaitsAbsentNode(replica)) return;
     const primary = ailingPrimary(replica.release.service.template, {
       view: this.#situation,
       instances: this.#situation.instances.values(),
@@ -201,6 +185,7 @@ export class StartPlan {
   protect(replica: DesiredReplica): void {
     const others = this.#onSameDatabase(replica).filter(({ isLive }) => isLive);
     if (others.length > 0) this.#blocked.push({ replica, others });
+    else this.#isolate(replica);
   }
 
   /**
@@ -246,7 +231,7 @@ export class StartPlan {
       else this.#pulling.add(release.service.name);
       return;
     }
-    if (this.#starting.some((other) => this.#mustWaitFor(replica, other))) return;
+    if (this.#isolate(replica) || this.#starting.some((other) => this.#mustWaitFor(replica, other))) return;
     this.#starting.push(replica);
     const predecessor = this.#predecessor(replica);
     this.#steps.push({
@@ -259,6 +244,58 @@ export class StartPlan {
       lostNodeId,
       isReturning,
     });
+  }
+
+  /**
+   * Returns whether a new replica must wait for an old one on its database, whose node is unreachable. If only
+   * the node's agent is away, the old container runs on and keeps its connections, even after a failover or a
+   * permanent stop. The rollout then fails unless that agent returns in time.
+   */
+  #awaitsAbsentNode(replica: DesiredReplica): boolean {
+    const { application, serving, target, rollout, memory, nowMs, absentNodes } = this.#situation;
+    const isRunningOld = (workload: WorkloadState) =>
+      workload.status === "running" && workload.sourceRequest?.replica?.application === application &&
+      !this.#desired.has(workload.id) && isOnSameDatabase(workload, { replica, serving, target });
+    const node = absentNodes().find(({ isMachineUp, workloads }) =>
+      isMachineUp && workloads?.some(isRunningOld)
+    );
+    // An old replica of a dead machine may be about to fail over, and is then stopped like any other.
+    const unsettled = this.#onSameDatabase(replica).filter(({ isLive, workload: { id, generation } }) =>
+      !isLive && !rollout.isolatedIds.includes(id) &&
+      !rollout.halted.some((each) => each.id === id && each.generation > generation)
+    );
+    if (node === undefined && unsettled.length === 0) return false;
+    if (!memory.hasHeld(`absent ${replica.id}`, UNREACHABLE_MS, nowMs)) {
+      memory.wakeAt(nowMs + RETRY_MS); // no event tells that the machine has stopped responding
+      return true;
+    }
+    if (node === undefined) return false;
+    const reason = `an old replica may still use its database from node "${node.name}", whose agent is ` +
+      `down; start that agent, switch that machine off, or ${adviseNodeLost(node.name)}`;
+    this.refusal = { replica, reason };
+    return true;
+  }
+
+  /**
+   * Excludes the old replicas on a new replica's database from the private networks, if any node is
+   * unreachable. That node may return with one of them, and run it before it learns of the rollout. Returns
+   * whether this is yet to be stored.
+   */
+  #isolate(replica: DesiredReplica): boolean {
+    const { serving, target, rollout, absentNodes } = this.#situation;
+    if (rollout.phase !== "rolling" || target.databases.length === 0) return false;
+    if (absentNodes().length === 0) return false;
+    const imageOfReplica = ({ release: { service } }: DesiredReplica) =>
+      imageOf(service.name, service.template);
+    const replaced = desiredReplicas(serving).filter((old) =>
+      !this.#desired.has(old.id) &&
+      conflictsOnDatabase([imageOfReplica(old), imageOfReplica(replica)], { serving, target })
+    );
+    const old = [...replaced, ...this.#onSameDatabase(replica).map(({ workload }) => workload)];
+    const isolatedIds = [...new Set([...rollout.isolatedIds, ...old.map(({ id }) => id)])];
+    if (isolatedIds.length === rollout.isolatedIds.length) return false;
+    this.#steps.push({ kind: "write", rollout: { ...rollout, isolatedIds } });
+    return true;
   }
 
   /**

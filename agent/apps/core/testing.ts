@@ -86,6 +86,8 @@ export class AppBench implements AppsView {
   readonly down = new Set<string>();
   /** The nodes in `down` whose agent was stopped on purpose, rather than having failed. */
   readonly left = new Set<string>();
+  /** The nodes in `down` whose machines still respond, each with the workloads that run on there. */
+  readonly agentless = new Map<string, WorkloadState[]>();
   readonly cordoned = new Set<string>();
   /** Footprints of replicas, by image. Those of other images are unknown. */
   readonly footprints = new Map<string, Footprint>();
@@ -93,6 +95,8 @@ export class AppBench implements AppsView {
   readonly log: string[] = [];
   /** Called after each change of the simulated cluster, so that a test can check its invariants. */
   check: () => void = () => {};
+  /** Whether the controller's agent crashes once it has stopped replicas for an inquiry. "n2" then takes over. */
+  crashesInInquiry = false;
   app: AppRecord | undefined;
   latest: { value: AppRollout } & Origin | undefined;
   #origin: Origin | undefined;
@@ -191,7 +195,6 @@ export class AppBench implements AppsView {
   liveNodes = (): LiveNode[] => [];
   isCordoned = (nodeId: string) => this.cordoned.has(nodeId);
   isLive = (nodeId: string) => !this.down.has(nodeId);
-  hasLeft = (nodeId: string) => this.left.has(nodeId);
   rank = () => 0;
   declaredBy = (_slotId: string): string[] => [];
   primariesOf = () => this.dataOn === undefined ? [] : [this.dataOn];
@@ -199,7 +202,9 @@ export class AppBench implements AppsView {
   absentNodes() {
     return [...this.down].map((name) => ({
       name,
-      workloads: this.replicas().filter(({ nodeId }) => nodeId === name).map(({ workload }) => workload),
+      isMachineUp: this.agentless.has(name),
+      workloads: this.agentless.get(name) ??
+        this.replicas().filter(({ nodeId }) => nodeId === name).map(({ workload }) => workload),
     }));
   }
 
@@ -275,13 +280,17 @@ export class AppBench implements AppsView {
       case "halt":
         return this.#end(step.id, done);
       case "write":
-        if (
-          step.inquiry?.replicas.every((each) => step.inquiry!.isUntouched(each, this.#footprintOf(each)))
-        ) {
-          for (const { workload } of step.inquiry.toStop) workload.status = "stopped";
+        for (const { workload } of step.inquiry?.toStop ?? []) workload.status = "stopped";
+        if (this.crashesInInquiry && step.inquiry?.toStop.length && this.controller === "n1") {
+          this.controller = "n2";
+          this.latest = { ...this.latest!, ...this.#version() };
+          return this.changed();
+        }
+        if (step.inquiry?.toAsk.every((each) => step.inquiry!.isUntouched(each, this.#footprintOf(each)))) {
           this.latest = { value: step.inquiry.rollout, ...this.#version() };
           return done();
         }
+        for (const { workload } of step.paused ?? []) workload.status = "running";
         for (const { workload } of step.crashing ?? []) workload.status = "stopped";
         if (step.partial !== undefined) this.revisions.set(step.rollout.serving, step.partial);
         this.latest = { value: step.rollout, ...this.#version() };

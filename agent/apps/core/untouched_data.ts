@@ -3,9 +3,12 @@
  * evidence is the *footprint* of each new container: whether its writable mounts have changed, and what it has
  * connected to. A wrong "untouched" starts an old image on migrated data, so every doubt counts as a change.
  *
+ * The inquiry has two rounds. The first stops nothing, so that it interrupts no migration in progress. Its result
+ * is stored in the rollout, from which any controller can perform the second: stop the replicas, and ask again.
+ *
  * @module
  */
-import type { AppRevision } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppRevision, AppRollout } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isPrivateAddress } from "../../../runtime/access/private_address.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
 import { commonDirectory } from "../../spec/directories.ts";
@@ -16,8 +19,14 @@ import { canWrite, mayHaveStarted } from "./changed_data.ts";
 import { desiredReplicas, type Inquiry, type Situation } from "./situation.ts";
 import { databasesIn, runsSideBySide } from "./update_order.ts";
 
-/** Returns the inquiry into a failed update. Returns undefined if no footprints could settle the question. */
-export function inquiryOf(situation: Situation): Inquiry | undefined {
+/**
+ * Returns the next round of the inquiry into a failed update; undefined if no footprints could settle the
+ * question. `undone` is the state in which the update goes back. `crashingIds` stay stopped in any case.
+ */
+export function inquiryOf(
+  situation: Situation,
+  { undone, crashingIds }: { undone: AppRollout; crashingIds: readonly string[] },
+): Inquiry | undefined {
   const { target, rollout, instances } = situation;
   const names = target.services.map(({ service }) => service.name);
   const clients = names.filter((name) => databasesIn(situation, name).length > 0);
@@ -43,19 +52,28 @@ export function inquiryOf(situation: Situation): Inquiry | undefined {
   const addresses = [...instances.values()].map(({ workload }) => workload.address);
   const isOutside = (peer: string) =>
     !peer.includes("/") && !isPrivateAddress(peer) && !addresses.includes(peer);
+  const isUntouched: Inquiry["isUntouched"] = ({ workload }, { areFilesUnchanged, peers }) => {
+    if (!areFilesUnchanged || databases.length === 0) return areFilesUnchanged;
+    // Any service can pass a connection on, as a pooler does, also without `depends_on`. A public address can
+    // be that of a node, whose published port leads back into the application.
+    const hasWayBack = target.services.some(({ service: { name, template } }) =>
+      name !== workload.sourceRequest!.replica!.service &&
+      template.publish.length + Object.keys(template.ports).length > 0
+    );
+    return peers?.every((peer) => isOutside(peer) && !hasWayBack) ?? false;
+  };
+  const inquiredIds = started.map(({ id }) => id);
+  if (rollout.inquiredIds.length > 0 || inquiredIds.length === 0) {
+    if (inquiredIds.some((id) => !rollout.inquiredIds.includes(id))) return undefined;
+    return { toStop, toAsk: replicas, isUntouched, rollout: { ...undone, isUntouched: true } };
+  }
+  const pausedIds = toStop.map(({ workload }) => workload)
+    .filter(({ id, status }) => status !== "stopped" && !crashingIds.includes(id)).map(({ id }) => id);
   return {
-    replicas,
-    toStop,
-    isUntouched({ workload }, { areFilesUnchanged, peers }): boolean {
-      if (!areFilesUnchanged || databases.length === 0) return areFilesUnchanged;
-      // Any service can pass a connection on, as a pooler does, also without `depends_on`. A public address can
-      // be that of a node, whose published port leads back into the application.
-      const hasWayBack = target.services.some(({ service: { name, template } }) =>
-        name !== workload.sourceRequest!.replica!.service &&
-        template.publish.length + Object.keys(template.ports).length > 0
-      );
-      return peers?.every((peer) => isOutside(peer) && !hasWayBack) ?? false;
-    },
+    toStop: [],
+    toAsk: pausedIds.length > 0 ? replicas : [],
+    isUntouched,
+    rollout: { ...rollout, problem: undone.problem, inquiredIds, pausedIds },
   };
 }
 

@@ -180,3 +180,50 @@ Deno.test("a replica on a dead node has no footprint", () => {
     ["failed", false, ["web.1 slow"]],
   );
 });
+
+/** Returns a bench whose controller has crashed after it stopped a new replica for its final footprint. */
+function interruptedInquiry(tag: string): AppBench {
+  const site = (tag: string) => ({ web: { image: `web:${tag}`, volume: "uploads" } });
+  const bench = begin(versions(site, tag), { footprints: { [`web:${tag}`]: UNTOUCHED } });
+  bench.crashesInInquiry = true;
+  for (let ms = 0; bench.controller === "n1" && ms < 90_000; ms += 100) bench.advance(100);
+  assert.deepEqual([bench.controller, bench.phase, bench.running], ["n2", "rolling", []]);
+  return bench;
+}
+
+Deno.test("the next controller completes an inquiry, and reports the first cause", () => {
+  const stories = [
+    { tag: "crash", footprint: UNTOUCHED, running: ["web.1 v1"], leftStopped: 0, cause: /restarted/ },
+    { tag: "crash", footprint: WRITTEN, running: [], leftStopped: 1, cause: /restarted/ },
+    { tag: "sick", footprint: UNTOUCHED, running: ["web.1 v1"], leftStopped: 0, cause: /unhealthy/ },
+    { tag: "sick", footprint: WRITTEN, running: ["web.1 sick"], leftStopped: 0, cause: /unhealthy/ },
+  ];
+  for (const { tag, footprint, running, leftStopped, cause } of stories) {
+    const bench = interruptedInquiry(tag);
+    bench.footprints.set(`web:${tag}`, footprint);
+    bench.advance(30_000);
+    const { phase, leftStoppedIds, problem } = bench.latest!.value;
+    assert.deepEqual([phase, bench.running, leftStoppedIds.length], ["failed", running, leftStopped]);
+    assert.match(problem, cause);
+  }
+});
+
+Deno.test("a replica that an inquiry has stopped runs again when its node returns", () => {
+  const bench = interruptedInquiry("sick");
+  bench.kill("n1");
+  bench.advance(2 * UNREACHABLE_MS);
+  assert.deepEqual([bench.phase, bench.latest!.value.suspendedIds], ["failed", []]);
+  bench.down.clear();
+  for (const instance of bench.replicas()) instance.isLive = true;
+  bench.changed();
+  bench.advance(1_000);
+  assert.deepEqual([bench.running, bench.latest!.value.pausedIds], [["web.1 sick"], []]);
+});
+
+Deno.test("a running replica that has changed its data is not interrupted", () => {
+  const site = (tag: string) => ({ web: { image: `web:${tag}`, volume: "uploads" } });
+  const bench = begin(versions(site, "sick"), { footprints: { "web:sick": WRITTEN } });
+  bench.crashesInInquiry = true;
+  bench.advance(90_000);
+  assert.deepEqual([bench.controller, bench.phase, bench.running], ["n1", "failed", ["web.1 sick"]]);
+});

@@ -74,7 +74,8 @@ Deno.test("an old replica that fails over during the update never meets the new 
   assert.deepEqual([bench.phase, bench.running], ["done", ["db.1 v1", "web.1 v2"]]);
 });
 
-Deno.test("no new image starts while an old replica runs on a node whose agent is stopped", () => {
+/** Returns a bench whose node "n1" has become unreachable with a replica of "web", and a function that updates "web". */
+function withAbsentReplica({ isMachineUp, failsOver }: { isMachineUp: boolean; failsOver: boolean }) {
   const bench = new AppBench();
   const site = (tag: string): Services => ({
     db: { image: "db:v1" },
@@ -82,12 +83,42 @@ Deno.test("no new image starts while an old replica runs on a node whose agent i
   });
   deploy(bench, site("v1"));
   Object.assign(bench.replicas()[0], { nodeId: "n2", nodeName: "n2" });
-  bench.left.add("n1");
+  const old = bench.replicas()[1];
+  if (!failsOver) bench.left.add("n1");
+  if (isMachineUp) bench.agentless.set("n1", [old.workload]);
   bench.kill("n1");
-  deploy(bench, site("v2"));
-  assert.deepEqual([bench.phase, bench.running], ["failed", ["db.1 v1"]]);
-  assert.match(bench.latest!.value.problem, /an old replica may still use its database from node "n1"/);
-  assert(!bench.log.includes("start web.1 v2"));
+  bench.advance(10_000);
+  bench.log.length = 0;
+  return { bench, old, update: (tag: string, ms?: number) => deploy(bench, site(tag), { ms }) };
+}
+
+Deno.test("no new image starts while an old container runs on without its agent, even after a failover", () => {
+  for (const failsOver of [false, true]) {
+    const { bench, update } = withAbsentReplica({ isMachineUp: true, failsOver });
+    update("v2");
+    assert.deepEqual([bench.phase, bench.log.filter((each) => !each.startsWith("stop"))], ["failed", []]);
+    assert.match(bench.latest!.value.problem, /an old replica may still use its database from node "n1"/);
+  }
+});
+
+Deno.test("the old replica of a dead machine is isolated before the new image starts", () => {
+  for (const failsOver of [false, true]) {
+    const { bench, old, update } = withAbsentReplica({ isMachineUp: false, failsOver });
+    bench.check = () => {
+      const isIsolated = bench.latest!.value.isolatedIds.includes(old.workload.id);
+      assert(isIsolated || !bench.log.includes("start web.1 v2"));
+    };
+    update("v2");
+    assert.deepEqual([bench.phase, bench.running], ["done", ["db.1 v1", "web.1 v2"]]);
+  }
+});
+
+Deno.test("an update does not wait for the dead machine's instance of a replica that has failed over", () => {
+  const { bench, old, update } = withAbsentReplica({ isMachineUp: false, failsOver: true });
+  // Once the replica is stopped on its new node, the dead node's last report is all that lists it.
+  bench.check = () => bench.instances.getOrInsert(old.workload.id, { ...old, isLive: false });
+  update("v2", 10_000);
+  assert.equal(bench.phase, "done");
 });
 
 Deno.test("with start-first, a service runs throughout on its volume and database, and its worker does not", () => {

@@ -3,6 +3,7 @@ import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { tagOf } from "../../../runtime/lib/error_tags.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { onFailure } from "../../../runtime/lib/log.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
@@ -88,7 +89,7 @@ export class AppController implements Disposable {
     this.#witness = new DataWitness({
       ...options,
       footprintOf: (instance) => options.calls.footprint(instance),
-      control: (instance, verb) => this.#control(instance, verb),
+      suspend: (instance) => this.#control(instance, "suspend"),
     });
     this.#arm(MAX_SLEEP_MS);
   }
@@ -213,16 +214,15 @@ export class AppController implements Disposable {
     }
     const logs = step.logsOf === undefined ? step.rollout.logs : await this.#logs(step.logsOf);
     const { inquiry } = step;
-    const isCurrent = () => store.record(application)?.revision === step.rollout.revision;
-    const stayStopped = step.rollout.leftStoppedIds;
-    const goesBack = inquiry &&
-      await this.#witness.findsUntouched(application, { inquiry, stayStopped, isCurrent });
+    const isClean = inquiry && await this.#witness.confirms(application, inquiry) &&
+      store.record(application)?.revision === step.rollout.revision;
     if (step.rollout.phase !== "rolling") this.#witness.forget(application);
-    // The inquiry takes seconds, in which another node may have begun the rollout of a later revision.
-    if (inquiry && store.rollout(application)?.value.revision !== before?.revision) return;
-    const { rollout, partial, crashing = [] }: typeof step = goesBack
+    const { rollout, partial, crashing = [], paused = [] }: typeof step = isClean
       ? { kind: "write", rollout: inquiry.rollout }
       : step;
+    await this.#tryControl(paused, "resume");
+    // The inquiry takes seconds, in which another node may have begun the rollout of a later revision.
+    if (inquiry && store.rollout(application)?.value.revision !== before?.revision) return;
     // Record the digests of the revision's images before marking the rollout as done. A rollback may follow
     // immediately, and it compares revisions by their image digests.
     // The stored rollout can be the finished one of the previous revision, if another node has rewritten it late.
@@ -232,7 +232,7 @@ export class AppController implements Disposable {
     // clients. A completed rollout would open its ports, and the removal relies on no client having reached
     // it.
     if (rollout.isWithheld && store.record(application)?.isRemoving) return;
-    await Promise.all(crashing.map((instance) => this.#stopInPlace(application, instance)));
+    await this.#tryControl(crashing, "suspend");
     if (partial !== undefined) {
       await store.revisions.putPartial(application, { key: rollout.serving, value: partial });
     }
@@ -254,14 +254,16 @@ export class AppController implements Disposable {
     await garbage.collect(application);
   }
 
-  /** Stops a crashing replica. If that fails, the replica only goes on crashing, so the rollout still ends. */
-  async #stopInPlace(application: string, instance: ListedInstance): Promise<void> {
-    try {
-      await this.#control(instance, "suspend");
-    } catch (error) {
-      const { id } = instance.workload;
-      this.#options.log.warn("cannot stop a crashing replica", { application, id, reason: reasonOf(error) });
-    }
+  /** Stops or starts the replicas of a failed update. Only logs an error, so that the rollout still ends. */
+  async #tryControl(instances: readonly ListedInstance[], verb: "suspend" | "resume"): Promise<void> {
+    await Promise.all(instances.map((instance) =>
+      this.#control(instance, verb).catch(
+        onFailure(this.#options.log).warn("cannot stop or start a replica", {
+          id: instance.workload.id,
+          verb,
+        }),
+      )
+    ));
   }
 
   #control(instance: ListedInstance, verb: "suspend" | "resume"): Promise<void> {
@@ -342,6 +344,8 @@ export interface LiveAppsViewOptions {
   enrolled: Pick<EnrolledNodes, "isDenied" | "everyone">;
   volumeRecords: Pick<VolumeRecords, "holders" | "registers" | "declaredBy">;
   recordSync: Pick<RecordSync, "isBehind">;
+  /** Reports whether the machine of an unreachable node still responds. */
+  isMachineUp(nodeId: string): boolean;
 }
 
 /** Implementation of {@linkcode AppsView} that reads this node's records and its view of the cluster. */
@@ -362,7 +366,6 @@ export class LiveAppsView implements AppsView {
   isStopped = (id: string) => this.#options.core.isStopped(id);
   declaredBy = (slotId: string) => this.#options.volumeRecords.declaredBy(slotId);
   isLive = (nodeId: string) => this.#options.core.unreachable([nodeId]).length === 0;
-  hasLeft = (nodeId: string) => this.#options.core.nodes().find(({ id }) => id === nodeId)?.life === "left";
 
   isCordoned(nodeId: string): boolean {
     return this.#options.core.nodes().find(({ id }) => id === nodeId)?.header?.cordoned === true;
@@ -402,7 +405,8 @@ export class LiveAppsView implements AppsView {
   }
 
   absentNodes(): ReturnType<AppsView["absentNodes"]> {
-    return memberReports(this.#options).filter(({ isLive }) => !isLive);
+    return memberReports(this.#options).filter(({ isLive }) => !isLive)
+      .map((report) => ({ ...report, isMachineUp: this.#options.isMachineUp(report.id) }));
   }
 
   rank(application: string): number {

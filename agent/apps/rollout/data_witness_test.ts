@@ -5,44 +5,32 @@ import { fake } from "../../../tests/support/fake.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { DataWitness } from "./data_witness.ts";
 
-const REPLICA = fake<ListedInstance>({
-  workload: fake<ListedInstance["workload"]>({ id: "new", status: "running" }),
-});
+const REPLICA = fake<ListedInstance>({ workload: fake<ListedInstance["workload"]>({ id: "new" }) });
 
 interface Story {
-  /** The node's answers in turn: whether the files are unchanged, or an error. */
-  answers: (boolean | Error)[];
+  round: 1 | 2;
+  /** The node's answer: whether the files are unchanged, or an error. */
+  answer?: boolean | Error;
   attempts?: number;
   hasBegunHere?: boolean;
-  isCrashing?: boolean;
-  isCurrent?: boolean;
   canStop?: boolean;
   isUpgraded?: boolean;
 }
 
-/** Returns the calls of an inquiry into one replica, followed by the verdict. */
+/** Returns the calls of one round of an inquiry into a replica, followed by the verdict. */
 async function inquire(
-  {
-    answers,
-    attempts = 1,
-    hasBegunHere = true,
-    isCrashing,
-    isCurrent = true,
-    canStop = true,
-    isUpgraded = true,
-  }: Story,
+  { round, answer = true, attempts = 1, hasBegunHere = true, canStop = true, isUpgraded = true }: Story,
 ): Promise<string> {
   const calls: string[] = [];
   const witness = new DataWitness({
     footprintOf() {
       calls.push("ask");
-      const answer = answers.shift()!;
       return answer instanceof Error
         ? Promise.reject(answer)
         : Promise.resolve({ areFilesUnchanged: answer });
     },
-    control(_instance, verb) {
-      calls.push(verb);
+    suspend() {
+      calls.push("suspend");
       return canStop ? Promise.resolve() : Promise.reject(new Error("the node is unreachable"));
     },
     knowsDatabases: () => isUpgraded,
@@ -54,34 +42,32 @@ async function inquire(
     before: hasBegunHere ? fake<AppRollout>({ revision: "1-a" }) : rollout,
   });
   for (let count = 0; count < attempts; count++) witness.noteAttempt("shop", "new");
-  const verdict = await witness.findsUntouched("shop", {
-    inquiry: { replicas: [REPLICA], toStop: [REPLICA], isUntouched: (_, each) => each.areFilesUnchanged },
-    stayStopped: isCrashing ? ["new"] : [],
-    isCurrent: () => isCurrent,
+  const verdict = await witness.confirms("shop", {
+    toStop: round === 1 ? [] : [REPLICA],
+    toAsk: [REPLICA],
+    isUntouched: (_, each) => each.areFilesUnchanged,
+    rollout: fake<AppRollout>({ inquiredIds: round === 1 ? ["new"] : [] }),
   });
   return [...calls, verdict].join(" ");
 }
 
 Deno.test("the data is untouched only if it is so after the new replicas have stopped", async () => {
-  assert.equal(await inquire({ answers: [true, true] }), "ask suspend ask true");
-  assert.equal(await inquire({ answers: [true, false] }), "ask suspend ask resume false");
-  assert.equal(await inquire({ answers: [true], isCrashing: true }), "suspend ask true");
-  assert.equal(await inquire({ answers: [false], isCrashing: true }), "suspend ask false");
+  assert.equal(await inquire({ round: 1 }), "ask true");
+  assert.equal(await inquire({ round: 2 }), "suspend ask true");
+  assert.equal(await inquire({ round: 2, answer: false }), "suspend ask false");
 });
 
-Deno.test("a running replica that has changed its data is not interrupted", async () => {
-  assert.equal(await inquire({ answers: [false] }), "ask false");
+Deno.test("any controller can perform the second round", async () => {
+  assert.equal(await inquire({ round: 2, hasBegunHere: false }), "suspend ask true");
 });
 
 Deno.test("every doubt counts as a change of the data", async () => {
-  const answers = () => [true, true];
-  assert.equal(await inquire({ answers: [new Error("unimplemented")] }), "ask false");
-  assert.equal(await inquire({ answers: answers(), canStop: false }), "ask suspend resume false");
-  assert.equal(await inquire({ answers: answers(), isCurrent: false }), "ask suspend ask resume false");
-  assert.equal(await inquire({ answers: answers(), hasBegunHere: false }), "false");
-  for (const attempts of [0, 2]) assert.equal(await inquire({ answers: answers(), attempts }), "false");
+  assert.equal(await inquire({ round: 1, answer: new Error("unimplemented") }), "ask false");
+  assert.equal(await inquire({ round: 2, canStop: false }), "suspend false");
+  assert.equal(await inquire({ round: 1, hasBegunHere: false }), "false");
+  for (const attempts of [0, 2]) assert.equal(await inquire({ round: 1, attempts }), "false");
 });
 
 Deno.test("clean files prove nothing while a member of 0.6.0 keeps revisions from naming databases", async () => {
-  assert.equal(await inquire({ answers: [true, true], isUpgraded: false }), "false");
+  assert.equal(await inquire({ round: 1, isUpgraded: false }), "false");
 });

@@ -388,7 +388,10 @@ export class ClusterCore {
   serve(nowMs: number, application: string, revision: ServingRevision | undefined): ClusterEffect[] {
     return this.#input(nowMs, () => {
       if (!this.#serving.set(application, revision)) return;
-      for (const id of this.#context.replicas.of(application)) this.#failover.check(id);
+      for (const id of this.#context.replicas.of(application)) {
+        this.#failover.check(id);
+        this.#networks.touch(id);
+      }
       this.#unavailability.reconsider();
       this.#routes.servingChanged(application);
       this.#networks.servingChanged(application);

@@ -126,6 +126,7 @@ export class NetworkPlan {
     if (request === undefined || request.networks.length === 0) return undefined;
     const { name, networks, replica } = request;
     const { application = "", service = "", revision = "", slot = 1 } = replica ?? {};
+    const admitted = this.#options.serving.isIsolated(application, id) ? [] : instances;
     return {
       id,
       networks,
@@ -138,7 +139,7 @@ export class NetworkPlan {
       slot,
       createdAtMs: Number(state.createdAtMs),
       ...(this.#options.unavailability?.availabilityOf(id) ?? "down") !== "down" && { isAwaited: true },
-      copies: instances.map(({ nodeId, state }) => (
+      copies: admitted.map(({ nodeId, state }) => (
         {
           nodeId,
           address: state.address,

@@ -75,6 +75,23 @@ Deno.test("replicas have the names of their service, and the role that the rollo
   assert.deepEqual(roles(), ["removed", "removed"]);
 });
 
+Deno.test("an isolated replica has no address in its networks, until its update goes back", () => {
+  const { instances, plan, serving } = planned();
+  const replica = create(ReplicaSchema, { application: "shop", service: "web" });
+  const sourceRequest = spawnRequest({ networks: ["shop_default"], replica });
+  instances.set("db", "self", workload("db", { sourceRequest, address: "10.48.0.2" }));
+  instances.set("old", "n1", workload("old", { sourceRequest, address: "10.48.1.2" }));
+  const addresses = (phase: "rolling" | "done" | "failed", servingId: string) => {
+    assert(serving.set("shop", { ...servingRevision(servingId, ["web"]), phase, isolatedIds: ["old"] }));
+    for (const id of ["db", "old"]) plan.touch(id);
+    plan.update();
+    return plan.list().flatMap(({ copies }) => copies.map(({ address }) => address)).sort();
+  };
+  assert.deepEqual(addresses("rolling", "old"), ["10.48.0.2"]);
+  assert.deepEqual(addresses("failed", "old"), ["10.48.0.2", "10.48.1.2"]);
+  assert.deepEqual(addresses("done", "next"), ["10.48.0.2"]);
+});
+
 Deno.test("a new workload costs a node the same work among 4,000 nodes as among 40", () => {
   const work = (nodes: number) => {
     const { instances, plan, serving } = planned();

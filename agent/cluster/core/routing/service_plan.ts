@@ -155,6 +155,7 @@ export interface ServiceReplica {
 export type ServingRevision =
   & Pick<AppRollout, "serving" | "servingIds" | "servingServices">
   & Partial<Pick<AppRollout, "phase" | "addedIds" | "drainedIds" | "isWithheld" | "opensWith" | "halted">>
+  & Partial<Pick<AppRollout, "isolatedIds">>
   & Partial<Pick<AppRecord, "isRemoving">>;
 
 /**
@@ -181,6 +182,8 @@ interface Selection {
    * again.
    */
   halted: AppRollout["halted"];
+  /** See `AppRollout.isolated_ids`. */
+  isolatedIds: readonly string[];
   /** Services of the selected replicas. */
   services: ReadonlySet<string>;
   /** Number of the revision to which the replicas belong; 0 if there is none. */
@@ -198,19 +201,22 @@ export class Serving {
   set(application: string, revision: ServingRevision | undefined): boolean {
     const before = this.#selections.get(application);
     if (revision === undefined) return this.#selections.delete(application);
-    const { serving, servingIds, servingServices, phase, halted = [] } = revision;
+    const { serving, servingIds, servingServices, phase, halted = [], isolatedIds = [] } = revision;
+    const staysAway = (id: string) => phase === "rolling" || !servingIds.includes(id);
     const after = {
       isWithheld: (revision.isWithheld === true && serving === "") || Boolean(revision.opensWith),
       opensWith: revision.opensWith ?? "",
       isRemoving: revision.isRemoving === true,
       ids: receiverIds(revision),
-      halted: halted.filter(({ id }) => phase === "rolling" || !servingIds.includes(id)),
+      halted: halted.filter(({ id }) => staysAway(id)),
+      isolatedIds: isolatedIds.filter(staysAway),
       services: new Set(servingServices),
       revision: numberOf(serving),
     };
     this.#selections.set(application, after);
     return before === undefined || before.revision !== after.revision ||
       before.isWithheld !== after.isWithheld || before.isRemoving !== after.isRemoving ||
+      before.isolatedIds.join() !== after.isolatedIds.join() ||
       before.halted.length !== after.halted.length || before.ids.symmetricDifference(after.ids).size > 0;
   }
 
@@ -229,6 +235,11 @@ export class Serving {
   hasHaltedLater({ id, generation, sourceRequest }: WorkloadState): boolean {
     const { halted = [] } = this.#selections.get(sourceRequest?.replica?.application ?? "") ?? {};
     return halted.some((each) => each.id === id && each.generation > generation);
+  }
+
+  /** Returns whether an update has excluded an old replica from the private networks. */
+  isIsolated(application: string, id: string): boolean {
+    return this.#selections.get(application)?.isolatedIds.includes(id) === true;
   }
 
   /**
