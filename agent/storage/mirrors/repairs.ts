@@ -5,7 +5,13 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { type PassOptions, PeerError } from "../../../runtime/mirror/contract.ts";
-import { copiesOf, isInSyncOn, isSingleImage, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import {
+  copiesOf,
+  isInSyncOn,
+  isSingleImage,
+  minCopiesOf,
+  mirrorsInSync,
+} from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register } from "../volumes/core/register.ts";
 import { DEFAULT_MIN_COPIES } from "../volumes/core/spare.ts";
 import { randomId } from "../volumes/vote_store.ts";
@@ -244,6 +250,7 @@ export class Repairs {
       if (key !== PLACEMENT && !behind.some(({ id }) => id === key)) this.#failures.delete(key);
     }
     for (const id of this.#leastLeft.keys()) if (!this.#failures.has(id)) this.#leastLeft.delete(id);
+    if (!this.#hasEnoughMirrors) this.#mount.slowMirrors.hurry();
     for (const copy of behind.filter(({ id }) => !this.#resyncs.has(id))) {
       if (this.#mount.slowMirrors.isSlow(copy, performance.now())) continue;
       const resync = this.#attempt(copy, () => this.#resync(copy));
@@ -365,6 +372,13 @@ export class Repairs {
     const copies = copiesOf(value);
     return copies.length === value.mirroring?.wanted && copies.every(({ isInSync }) => isInSync) &&
       this.#failures.size === 0 && performance.now() >= (this.#movePeer?.untilMs ?? 0);
+  }
+
+  /** Whether the working mirrors suffice for the volume's minimum and for a failover, so that a slow one can wait. */
+  get #hasEnoughMirrors(): boolean {
+    const { value } = this.#mount;
+    const working = mirrorsInSync(value).filter(({ nodeId }) => this.#context.nodes.canStore(nodeId));
+    return working.length >= Math.max(1, minCopiesOf(value) - 1);
   }
 
   /**

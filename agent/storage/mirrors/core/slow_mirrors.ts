@@ -70,7 +70,7 @@ export class SlowMirrors {
     if (nowMs - (this.#histories.get(id)?.setbackMs ?? -Infinity) <= FORGET_MS) this.dropped(id, nowMs);
   }
 
-  /** Lets all mirrors resync now, because a command waits for them. */
+  /** Lets all mirrors resync now, because the volume needs them or a command waits for them. */
   hurry(): void {
     for (const history of this.#histories.values()) history.resyncMs = -Infinity;
   }
