@@ -4,7 +4,7 @@ import type { FileAccess } from "./contract/file_access.ts";
 import type { OciOptions } from "./contract/oci_options.ts";
 import type { ReplacedMount } from "./contract/replaced_mounts.ts";
 import type { RuntimeSelection, VmInfo } from "./contract/runtimes.ts";
-import type { DiskLevel, DiskLevels, DiskUsage } from "./kernel/disk_level.ts";
+import type { DiskAmount, DiskLevel, DiskLevels, DiskUsage } from "./kernel/disk_level.ts";
 import type { ImageHealthcheck, PullProgress, SignatureRule } from "./contract/images.ts";
 import type { LogLimits, LogOwner } from "./contract/logs.ts";
 import type { NetworkRules } from "./contract/network_rules.ts";
@@ -181,6 +181,8 @@ export interface ContainerEngine extends AsyncDisposable {
   removeLogs(isUnwanted: (log: ContainerLog) => boolean): Promise<void>;
   /** Deletes the layers that {@linkcode KEEP_DISK_LABEL} has kept, if `isUnwanted` returns true for their owner. */
   removeKeptDisks(isUnwanted: (owner: LogOwner) => boolean): Promise<void>;
+  /** Deletes the oldest of those layers until their disk has this much free. Returns whether any are left. */
+  freeKeptDisks(wanted: DiskAmount): Promise<boolean>;
   /**
    * Yields a container's log in chunks of complete lines. Only the last line and very long lines may be
    * split. If no container has the id, reads the log of the last container that had it.

@@ -80,6 +80,30 @@ Deno.test("while garbage is being deleted, a workload may take half of the reser
   }
 });
 
+Deno.test("the kept files of replaced containers are deleted before a workload is stopped", async () => {
+  await using watch = await startWatch();
+  const { manager, engine, poll } = watch;
+  const use = (id: string, share: number) =>
+    engine.diskUsages.set(id, { layer: { bytes: share * engine.diskTotal.bytes, inodes: 1 } });
+  const deletion = Promise.withResolvers<void>();
+  engine.freeKeptDisks = () => deletion.promise.then(() => {
+    engine.diskUsages.delete("kept");
+    return false;
+  });
+  const hog = await manager.spawn(request());
+  use("kept", 0.5);
+  await poll();
+  use(hog.id, 0.49);
+  for (let count = 0; count < 3; count++) await poll();
+  deletion.resolve();
+  await settle();
+  await poll();
+  assert.deepEqual([hog.phase, engine.diskUsages.has("kept")], ["running", false]);
+  use(hog.id, 0.99);
+  await poll();
+  assert.equal(hog.phase, "failed");
+});
+
 Deno.test("a workload that fills the disk and exits is not restarted, and space is freed", async () => {
   await using watch = await startWatch();
   const { manager, engine, ballast, poll } = watch;

@@ -55,6 +55,14 @@ const TURN_MS = 5 * 60_000;
 /** Fraction of its disk limit at which a workload gets a warning. */
 const NEAR_LIMIT = 0.9;
 
+/** The kept files of replaced containers are deleted while less than this multiple of the reserve is free. */
+const KEPT_FACTOR = 1.5;
+/**
+ * How long a stop waits for one deletion of kept files, and how soon to look for them again if there were none, in
+ * milliseconds.
+ */
+const FREEING_MS = 10_000;
+
 const NEVER = { atMs: -Infinity, tookMs: 0, hasFailed: false };
 
 export interface DiskWatchOptions {
@@ -118,6 +126,8 @@ export class DiskWatch implements AsyncDisposable {
   #hasFailed = false;
   #hasStarted: boolean;
   #polling?: Promise<void>;
+  /** The latest deletion of kept files, unless it has ended and left some. */
+  #freeing?: { beganMs: number; isRunning: boolean };
 
   constructor(context: WorkloadContext, options: DiskWatchOptions, supervisor: Pick<Supervisor, "fail">) {
     this.#context = context;
@@ -187,9 +197,39 @@ export class DiskWatch implements AsyncDisposable {
       else this.#cancelIfEnded(id);
     }
     const isReclaiming = this.#hasStarted && this.#options.reclaimIfLow?.(levels);
-    for (const each of watched) if (!isReclaiming || !each.guard.canWait) this.#stopFilling(each);
+    const canReclaim = isReclaiming && watched.every(({ guard }) => guard.canWait);
+    const isFreeing = !canReclaim && this.#freeKeptDisks(levels);
+    for (const each of watched) {
+      const awaitsFreeing = isFreeing && each.disk === (levels.layers ? "layers" : "data");
+      if (!awaitsFreeing && !(isReclaiming && each.guard.canWait)) this.#stopFilling(each);
+    }
     for (const { id, usage } of results) if (usage !== undefined) this.#checkVolumes(id, usage.volumes);
     await this.#warn();
+  }
+
+  /**
+   * Starts deleting the oldest kept files of replaced containers if their disk is close to its reserve. Returns
+   * whether to wait for that before a workload is stopped.
+   */
+  #freeKeptDisks({ data, layers: { free, total } = data }: DiskLevels): boolean {
+    const { engine, steadyMs, log } = this.#context.options;
+    const [bytes, inodes] = (["bytes", "inodes"] as const).map((resource) =>
+      KEPT_FACTOR * reserveOf(resource, { total: total[resource], share: this.#options.reserve })
+    );
+    if (free.bytes >= bytes && free.inodes >= inodes) return false;
+    const { beganMs = -Infinity, isRunning = false } = this.#freeing ?? {};
+    if (steadyMs() - beganMs < FREEING_MS) return isRunning;
+    if (isRunning) return false;
+    const freeing = { beganMs: steadyMs(), isRunning: true };
+    this.#freeing = freeing;
+    this.#track(
+      engine.freeKeptDisks({ bytes, inodes }).then((hasMore) => {
+        if (hasMore) this.#freeing = undefined;
+      }, (error) => {
+        log.warn("cannot delete the kept files of replaced containers", { error: reasonOf(error) });
+      }).finally(() => freeing.isRunning = false),
+    );
+    return true;
   }
 
   /**

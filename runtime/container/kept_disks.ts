@@ -3,6 +3,7 @@ import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
 import { retryWhileUnavailable } from "../containerd/retries.ts";
 import { LOG_OWNER_LABEL, type LogOwner, parseLogOwner } from "../contract/logs.ts";
 import { KEPT_DISK_MS } from "../engine.ts";
+import type { DiskAmount } from "../kernel/disk_level.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type EngineContext, snapshotKey } from "./context.ts";
 import { ENGINE_PREFIX } from "./record.ts";
@@ -23,6 +24,12 @@ const EXPIRY_LABEL = `${ENGINE_PREFIX}kept-until-ms`;
 const LAYER_SUFFIX = "-layer";
 
 type DiskContext = Pick<EngineContext, "client" | "snapshotter" | "absenceMs" | "log">;
+
+interface KeptDisk {
+  name: string;
+  expiresMs: number;
+  owner: LogOwner;
+}
 
 /**
  * Keeps the writable layer of a stopped container as a read-only snapshot until it expires. `name` is the name of the snapshot; if
@@ -77,29 +84,65 @@ export async function removeKeptDisks(
   context: DiskContext,
   { nowMs, isUnwanted }: { nowMs: number; isUnwanted?: (owner: LogOwner) => boolean },
 ): Promise<number> {
+  const disks = await listKeptDisks(context);
+  const wanted = disks.filter(({ expiresMs, owner }) => expiresMs > nowMs && !isUnwanted?.(owner));
+  const due = new Set(disks).difference(new Set(wanted.slice(-MAX_KEPT_DISKS)));
+  for (const { name } of due) {
+    await removeKeptDisk(context, name);
+    context.log.info("deleted the disk image that was kept from a removed container", { snapshot: name });
+  }
+  return due.size;
+}
+
+/** Removes the oldest kept writable layers until they have freed `needed`. Returns whether any are left. */
+export async function freeKeptDisks(context: DiskContext, needed: DiskAmount): Promise<boolean> {
   const { client, snapshotter, log } = context;
-  const disks: { name: string; expiresMs: number }[] = [];
+  const disks = await listKeptDisks(context);
+  let { bytes, inodes } = needed, count = 0;
+  for (const { name } of disks) {
+    if (bytes <= 0 && inodes <= 0) break;
+    const usage = await ignoreNotFound(
+      client.snapshots.usage({ snapshotter, key: `${name}${LAYER_SUFFIX}` }),
+    );
+    await removeKeptDisk(context, name);
+    log.warn("deleted the kept files of a replaced container early, because the disk is nearly full", {
+      snapshot: name,
+    });
+    bytes -= Number(usage?.size ?? 0);
+    inodes -= Number(usage?.inodes ?? 0);
+    count++;
+  }
+  if (count > 0) {
+    // containerd frees the space in its garbage collection, for which the deletion of a lease can wait.
+    const id = `free-${crypto.randomUUID()}`;
+    await client.leases.create({ id, labels: { "containerd.io/gc.expire": new Date().toISOString() } });
+    await ignoreNotFound(client.leases.delete({ id, sync: true }, { timeoutMs: NO_TIMEOUT }));
+  }
+  return count < disks.length;
+}
+
+/** Returns the kept writable layers, the oldest first. */
+async function listKeptDisks({ client, snapshotter }: DiskContext): Promise<KeptDisk[]> {
+  const disks: KeptDisk[] = [];
   const filters = [`labels."${EXPIRY_LABEL}"`];
   for await (
     const { info } of client.snapshots.list({ snapshotter, filters }, { timeoutMs: DEFAULT_CALL_TIMEOUT_MS })
   ) {
-    for (const { name, labels } of info) {
-      if (!name.endsWith(LAYER_SUFFIX)) continue;
-      const expiresMs = isUnwanted?.(parseLogOwner(labels[LOG_OWNER_LABEL]))
-        ? 0
-        : Number(labels[EXPIRY_LABEL]);
-      disks.push({ name: name.slice(0, -LAYER_SUFFIX.length), expiresMs });
+    for (const { name, labels } of info.filter(({ name }) => name.endsWith(LAYER_SUFFIX))) {
+      disks.push({
+        name: name.slice(0, -LAYER_SUFFIX.length),
+        expiresMs: Number(labels[EXPIRY_LABEL]),
+        owner: parseLogOwner(labels[LOG_OWNER_LABEL]),
+      });
     }
   }
-  disks.sort((a, b) => b.expiresMs - a.expiresMs);
-  const due = disks.filter(({ expiresMs }, index) => expiresMs <= nowMs || index >= MAX_KEPT_DISKS);
-  for (const { name } of due) {
-    for (const key of [name, `${name}${LAYER_SUFFIX}`]) {
-      await ignoreNotFound(client.snapshots.remove({ snapshotter, key }));
-    }
-    log.info("deleted the disk image that was kept from a removed container", { snapshot: name });
+  return disks.sort((a, b) => a.expiresMs - b.expiresMs);
+}
+
+async function removeKeptDisk({ client, snapshotter }: DiskContext, name: string): Promise<void> {
+  for (const key of [name, `${name}${LAYER_SUFFIX}`]) {
+    await ignoreNotFound(client.snapshots.remove({ snapshotter, key }));
   }
-  return due.length;
 }
 
 async function exists({ client, snapshotter }: DiskContext, key: string): Promise<boolean> {

@@ -10,7 +10,7 @@ import { taskEvents } from "../containerd/events.ts";
 import type { NetworkRules } from "../contract/network_rules.ts";
 import type { ReplacedMount } from "../contract/replaced_mounts.ts";
 import type { RuntimeSelection } from "../contract/runtimes.ts";
-import type { DiskLevel, DiskLevels, DiskUsage } from "../kernel/disk_level.ts";
+import type { DiskAmount, DiskLevel, DiskLevels, DiskUsage } from "../kernel/disk_level.ts";
 import type {
   AttachOptions,
   ContainerEngine,
@@ -35,7 +35,7 @@ import type {
 } from "../engine.ts";
 import { LOG_OWNER_LABEL, type LogOwner } from "../contract/logs.ts";
 import { OpenFileCache } from "../kernel/open_file_cache.ts";
-import { removeKeptDisks } from "./kept_disks.ts";
+import { freeKeptDisks, removeKeptDisks } from "./kept_disks.ts";
 import { ContainerFiles } from "./files/mod.ts";
 import { AbortScope } from "../lib/async.ts";
 import { cannot, reasonOf, RuntimeError } from "../lib/errors.ts";
@@ -415,6 +415,11 @@ export class ContainerdEngine implements ContainerEngine {
 
   async removeKeptDisks(isUnwanted: (owner: LogOwner) => boolean): Promise<void> {
     await removeKeptDisks(this.#context, { nowMs: Date.now(), isUnwanted });
+  }
+
+  async freeKeptDisks({ bytes, inodes }: DiskAmount): Promise<boolean> {
+    const { data, layers: { free } = data } = await this.diskLevels();
+    return await freeKeptDisks(this.#context, { bytes: bytes - free.bytes, inodes: inodes - free.inodes });
   }
 
   async *logs(id: string, options: LogOptions = {}): AsyncIterable<LogPart> {

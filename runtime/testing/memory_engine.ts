@@ -395,6 +395,8 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     return Promise.resolve();
   }
 
+  freeKeptDisks: ContainerEngine["freeKeptDisks"] = () => Promise.resolve(false);
+
   removeLogs(isUnwanted: (log: ContainerLog) => boolean): Promise<void> {
     this.#removed = this.#removed.filter((entry) => !isUnwanted(logOf(entry)));
     return Promise.resolve();

@@ -59,7 +59,7 @@ Deno.test("a time to live holds on all nodes", async (t) => {
       if (flags.includes("notes")) await createData("notes");
       const { code, err } = await cli("move lasting --to n1 --min-uptime 0s");
       assert.equal(code, 0, err);
-      assert.match(err, new RegExp(`n2 keeps them for a day in the snapshot hypercore-kept-${id}-1;`));
+      assert.match(err, new RegExp(`n2 keeps them for a day in the snapshot hypercore-kept-${id}-1, unless`));
       assert.deepEqual(kept.splice(0), [`hypercore-kept-${id}-1`]);
       await ok("remove lasting");
     }

@@ -167,7 +167,8 @@ function filesLeftBehind(moving: readonly ListedInstance[]): string[] {
   const place = `${lasting.length > 1 ? "snapshots such as" : "the snapshot"} ${
     keptDiskName(id, generation)
   }`;
-  const kept = `${nodeName} keeps them for a day in ${place}; "hypercore help move" says how to read them`;
+  const kept = `${nodeName} keeps them for a day in ${place}, unless its disk fills up; ` +
+    '"hypercore help move" says how to read them';
   return [...sentence(lasting, `${files}. ${kept}`), ...deleted];
 }
 

@@ -1,10 +1,17 @@
 import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { snapshotLayers } from "../../../runtime/oci/rootfs.ts";
 import { containerdVersions } from "../../support/containerd_versions.ts";
 import { snapshotKey } from "../../../runtime/container/context.ts";
 import { formatLogOwner, LOG_OWNER_LABEL } from "../../../runtime/contract/logs.ts";
 import { KEEP_DISK_LABEL, KEPT_DISK_MS } from "../../../runtime/engine.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import { keepDisk, MAX_KEPT_DISKS, removeKeptDisks } from "../../../runtime/container/kept_disks.ts";
+import {
+  freeKeptDisks,
+  keepDisk,
+  MAX_KEPT_DISKS,
+  removeKeptDisks,
+} from "../../../runtime/container/kept_disks.ts";
 import { assertClean, EngineBench } from "../../../runtime/container/testing.ts";
 import { sharedBench } from "../../support/shared_bench.ts";
 
@@ -217,6 +224,29 @@ Deno.test("the kept disks of one owner are deleted on request", async () => {
   await stat("kept-other");
   await bench.engine.removeKeptDisks(() => true);
   await assertClean(bench, "the kept disks were deleted");
+});
+
+Deno.test("a node that needs space deletes the oldest kept disks, and no more than it needs", async () => {
+  const bench = await sharedBench();
+  const context = { client: bench.client, snapshotter: "overlayfs", log: silentLog };
+  const dirs: string[] = [];
+  for (const name of ["kept-old", "kept-new"]) {
+    const id = bench.id();
+    await bench.engine.create(bench.spec(id));
+    const { mounts } = await bench.client.snapshots.mounts({
+      snapshotter: "overlayfs",
+      key: snapshotKey(id),
+    });
+    dirs.push(snapshotLayers(mounts)![0]);
+    await Deno.writeFile(`${dirs.at(-1)}/file`, new Uint8Array(1 << 20).fill(1));
+    await bench.engine.setLabels(id, { [KEEP_DISK_LABEL]: name });
+    await bench.engine.remove(id, { graceMs: 0 });
+  }
+  assert.equal(await bench.engine.freeKeptDisks({ bytes: 0, inodes: 0 }), true);
+  assert.equal(await freeKeptDisks(context, { bytes: 1 << 19, inodes: 0 }), true);
+  assert.deepEqual(dirs.map((dir) => existsSync(dir)), [false, true]);
+  assert.equal(await bench.engine.freeKeptDisks({ bytes: Infinity, inodes: 0 }), false);
+  await assertClean(bench, "the kept disks were freed");
 });
 
 Deno.test("rule 8: the number of kept disks is limited; the oldest are deleted first", async () => {
