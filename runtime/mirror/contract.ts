@@ -34,7 +34,7 @@ export const MAX_COPY_BYTES = 2 ** 43;
  */
 export const [MIRROR_FLOOR, MIRROR_LIMIT] = [0.5, 0.125];
 /** A copy grows quickly if it takes more than this fraction of a disk's reserve within this many milliseconds. */
-export const [GROWTH_SHARE, GROWTH_WINDOW_MS] = [0.15, 600_000];
+export const [GROWTH_SHARE, GROWTH_WINDOW_MS] = [0.3, 600_000];
 /** How long a shutdown of the machine waits for a flush that is still making progress, in milliseconds. */
 export const SHUTDOWN_FLUSH_MS = 600_000;
 /**
@@ -157,6 +157,14 @@ export interface DataOptions {
   trims?: boolean;
 }
 
+/** Limits of a mounted volume, in bytes. Each can be infinite. */
+export interface SpaceLimits {
+  /** Space that the files may use. */
+  filesBytes: number;
+  /** Space that the sparse disk image may take once the page cache is written. This limit is approximate. */
+  imageBytes: number;
+}
+
 /** State of a mounted file system. */
 export interface FileSystemState {
   /**
@@ -210,6 +218,8 @@ export interface Primary {
    * a new image with its initial files; no stamps or heartbeats are written then.
    */
   mount(peers: readonly Peer[], identity?: MountIdentity, options?: DataOptions): Promise<void>;
+  /** Whether the latest mount has ignored `trims`, because its journal had to be replayed first. */
+  readonly hasSkippedTrim?: boolean;
   /** Returns whether these paths of the mounted volume neither contain an exempt directory nor are in one. */
   areJournaled(paths: readonly string[]): Promise<boolean>;
   /**
@@ -332,11 +342,8 @@ export interface Primary {
    * exist, and otherwise the same errors as the methods of {@linkcode Snapshot}.
    */
   prepareSnapshot(signal: AbortSignal): Promise<Snapshot>;
-  /**
-   * Limits the space that files may use to `limitBytes`, if the file system is larger, until the unmount.
-   * Writes nothing to the volume.
-   */
-  limit(limitBytes: number): Promise<void>;
+  /** Makes writes beyond these limits fail with ENOSPC, until the unmount. Writes nothing to the volume. */
+  limit(limits: SpaceLimits): Promise<void>;
   /**
    * Returns an operation that copies a directory's files into the mounted volume (`in`), or the reverse
    * (`out`). An `in` operation can be continued after the volume was cleanly unmounted and mounted again; an

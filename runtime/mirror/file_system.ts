@@ -1,7 +1,7 @@
 import { existsSync } from "node:fs";
 import { open, statfs } from "node:fs/promises";
 import { basename } from "node:path";
-import { type DiskLevel, diskLevelOf } from "../kernel/disk_level.ts";
+import type { DiskLevel } from "../kernel/disk_level.ts";
 import { readCounters, readIfThere } from "../kernel/kernel_files.ts";
 import { hasCapability } from "../lib/processes.ts";
 import { type ForeignFile, openRoot } from "../trees/foreign_trees.ts";
@@ -15,8 +15,9 @@ import { liveMountsIn, openMount } from "../managed_directories/layers.ts";
 import { mountId, readMountTable } from "../volumes/mount_table.ts";
 import { killSandboxesOn, sandboxed } from "../volumes/sandbox.ts";
 import { type CopyContext, run } from "./context.ts";
-import type { DataMode, DataOptions, FileSystemState } from "./contract.ts";
+import type { DataMode, DataOptions, FileSystemState, SpaceLimits } from "./contract.ts";
 import { ExemptDirectories } from "./exempt_directories.ts";
+import { INODE_BYTES } from "./image.ts";
 import { detach, removeFuseFile } from "./path/fuse_file.ts";
 import {
   deleteUnusedLoops,
@@ -113,6 +114,8 @@ export class FileSystem {
    * superblock.
    */
   #needsCheck = false;
+  /** The latest {@linkcode SpaceLimits.filesBytes} of this mount. */
+  #filesBytes = Infinity;
 
   constructor(
     { dir, calls, log }: Pick<CopyContext, "dir" | "calls" | "log">,
@@ -255,32 +258,45 @@ export class FileSystem {
   }
 
   /**
-   * Limits the usable size of this ext4 file system to `limitBytes`, by reserving the remaining space. Not
-   * even root can use the reserved space.
+   * Implements `Primary.limit`, by reserving the remaining space. Not even root can use the reserved space.
+   * `takenBytes` is the space that the disk image takes now.
    */
-  async limit(limitBytes: number): Promise<void> {
-    const setting = `/sys/fs/ext4/${this.loopName()}/reserved_clusters`;
-    const { total } = await diskLevelOf(this.#root);
-    const reserved = Number(await Deno.readTextFile(setting));
-    const wanted = Math.max(
-      (total.bytes - limitBytes) / EXT4_BLOCK_BYTES,
-      Math.min(reserved, RESERVED_BLOCKS),
-    );
-    if (wanted !== reserved) await Deno.writeTextFile(setting, String(wanted));
-  }
-
-  /** Returns the file system's free and total space and inodes; undefined if it is not mounted. */
-  async level(): Promise<DiskLevel | undefined> {
-    return this.isMounted ? await diskLevelOf(this.#root) : undefined;
+  async limit({ filesBytes, imageBytes }: SpaceLimits, takenBytes: number): Promise<void> {
+    const { blocks, bfree, files, ffree } = await statfs(this.#root);
+    // Space that files have reserved without writing it takes no room in the image. Inodes do, but are no part of
+    // the used blocks. Any other space of the image belongs to deleted files, whose place new files take.
+    const unwrittenBytes = (blocks - bfree) * EXT4_BLOCK_BYTES - await this.#dirtyBytes() - takenBytes;
+    const fittingBytes = imageBytes + Math.max(unwrittenBytes, -INODE_BYTES * (files - ffree));
+    const reserved = reservedBlocks(blocks, Math.min(filesBytes, Math.max(0, fittingBytes)));
+    await Deno.writeTextFile(`/sys/fs/ext4/${this.loopName()}/reserved_clusters`, String(reserved));
+    this.#filesBytes = filesBytes;
   }
 
   /**
-   * Returns the space that the files use, in bytes. The result is not affected by a size limit set with
-   * {@linkcode limit}, whereas that of {@linkcode level} is. The file system must be mounted.
+   * Returns the file system's free and total space and inodes; undefined if it is not mounted. Only the limit for
+   * the files counts, because a larger file system would not lift the limit for the image.
    */
+  async level(): Promise<DiskLevel | undefined> {
+    if (!this.isMounted) return undefined;
+    const { blocks, bfree, bsize, files, ffree } = await statfs(this.#root);
+    const freeBytes = Math.max(0, bfree - reservedBlocks(blocks, this.#filesBytes)) * bsize;
+    return { free: { bytes: freeBytes, inodes: ffree }, total: { bytes: blocks * bsize, inodes: files } };
+  }
+
+  /** Returns the space that the files use, in bytes. The file system must be mounted. */
   async usedBytes(): Promise<number> {
     const { blocks, bfree, bsize } = await statfs(this.#root);
     return (blocks - bfree) * bsize;
+  }
+
+  /** Returns how much of the files' space is only in the page cache so far, at most. */
+  async #dirtyBytes(): Promise<number> {
+    if ((await this.#options()).includes("delalloc")) {
+      const blocks = await readIfThere(`/sys/fs/ext4/${this.loopName()}/delayed_allocation_blocks`);
+      return Number(blocks) * EXT4_BLOCK_BYTES;
+    }
+    // Without delayed allocation, the kernel has only a figure for the whole machine.
+    return 1_024 * Number(/^Dirty: +(\d+)/m.exec(await readIfThere("/proc/meminfo"))?.[1] ?? 0);
   }
 
   /** Returns the state of the file system, or undefined if it is not mounted. */
@@ -408,6 +424,7 @@ export class FileSystem {
    * daemon that serves that FUSE file must have exited, or these steps could block.
    */
   async remove(): Promise<void> {
+    this.#filesBytes = Infinity;
     await this.#uncover();
     if (this.isMounted) await this.#shutDown({ isFlushed: false });
     await this.#detach();
@@ -577,4 +594,9 @@ function dataModeOf(options: readonly string[]): DataMode | undefined {
   if (options.includes("data=journal")) return "journaled";
   if (options.includes("dioread_nolock")) return undefined;
   return options.includes("nodelalloc") ? "by-inode" : "ordered";
+}
+
+/** Returns how many of a file system's blocks to reserve so that `limitBytes` remain. By default, ext4 reserves 2 %. */
+function reservedBlocks(blocks: number, limitBytes: number): number {
+  return Math.floor(Math.max(blocks - limitBytes / EXT4_BLOCK_BYTES, Math.min(blocks / 50, RESERVED_BLOCKS)));
 }

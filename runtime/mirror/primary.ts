@@ -21,6 +21,7 @@ import {
   type PrimaryState,
   type Snapshot,
   SNAPSHOT_REASONS,
+  type SpaceLimits,
 } from "./contract.ts";
 import type { ExemptDirectories } from "./exempt_directories.ts";
 import { FileSystem } from "./file_system.ts";
@@ -69,6 +70,7 @@ const REVIVE_MS = 5_000;
  * serializes their changes. The state of the layers is in the kernel and in files.
  */
 export class PrimaryStack implements Primary, Disposable {
+  hasSkippedTrim = false;
   readonly #context: CopyContext;
   readonly #image: Image;
   readonly #mirror: Mirror;
@@ -199,7 +201,7 @@ export class PrimaryStack implements Primary, Disposable {
         using scope = new AbortScope([signal, watch.signal]);
         const peerIds = peers.map(({ id }) => id);
         await untilAborted(this.#stamper.begin(identity, { peerIds, signal: scope.signal }), scope.signal);
-        if (options?.trims) await this.#freeUnusedBlocks(scope.signal);
+        this.hasSkippedTrim = Boolean(options?.trims) && !await this.#freeUnusedBlocks(scope.signal);
         this.#checkpointAtMs = performance.now();
         await untilAborted(
           this.#fileSystem.mount(await this.#image.capacityBytes(), scope.signal, { loopMode, ...options }),
@@ -363,9 +365,9 @@ export class PrimaryStack implements Primary, Disposable {
     return await this.#snapshots.prepare(signal);
   }
 
-  async limit(limitBytes: number): Promise<void> {
+  async limit(limits: SpaceLimits): Promise<void> {
     this.#requireMount("limit");
-    await this.#fileSystem.limit(limitBytes);
+    await this.#fileSystem.limit(limits, 512 * (await Deno.stat(this.#image.path)).blocks!);
   }
 
   copyFiles(...[direction, dir, options]: Parameters<Primary["copyFiles"]>): FileCopy {
@@ -652,10 +654,10 @@ export class PrimaryStack implements Primary, Disposable {
    * Must precede the mount of the file system. These writes bypass the front end's dirty bitmaps, so a failure
    * must fail the mount, which discards the bitmaps.
    */
-  async #freeUnusedBlocks(signal: AbortSignal): Promise<void> {
+  async #freeUnusedBlocks(signal: AbortSignal): Promise<boolean> {
     const daemon = new Daemon(this.#context, (await this.#backs.current())!.name);
     using client = await NbdClient.open(daemon, { name: "all", signal });
-    await freeUnusedBlocks(this.#image, { client, signal });
+    return await freeUnusedBlocks(this.#image, { client, signal });
   }
 
   /**

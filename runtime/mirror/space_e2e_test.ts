@@ -74,11 +74,32 @@ Deno.test("a volume that is larger than its disks takes only the space of its da
 
   await t.step("a limit holds for root too, and can be raised", async () => {
     const allocate = () => run(["fallocate", "-l", "100M", `${a.data}/allocated`]);
-    await primary.limit(64 * MIB);
+    await primary.limit({ filesBytes: 64 * MIB, imageBytes: Infinity });
     await assert.rejects(allocate(), { code: "exhausted" });
-    await primary.limit(GIB);
+    await primary.limit({ filesBytes: GIB, imageBytes: Infinity });
     await allocate();
   });
+
+  await t.step(
+    "a limit for the image counts the page cache, but no space that is only reserved",
+    async () => {
+      const { allocatedBytes, level } = await a.copy.usage();
+      const limits = { filesBytes: GIB, imageBytes: allocatedBytes + 16 * MIB };
+      const fill = (name: string) =>
+        run(["dd", "if=/dev/urandom", `of=${a.data}/${name}`, "bs=1M", "count=40"]);
+      await primary.limit(limits);
+      assert.deepEqual((await a.copy.usage()).level, level);
+      await write("fits", 4);
+      for (const name of ["cached", "more"]) {
+        await assert.rejects(fill(name), { code: "exhausted" });
+        await primary.limit(limits);
+      }
+      await primary.flush();
+      assert.ok(await taken() < limits.imageBytes + 2 * MIB);
+      for (const name of ["fits", "cached", "more"]) await Deno.remove(`${a.data}/${name}`);
+      await primary.limit({ filesBytes: GIB, imageBytes: Infinity });
+    },
+  );
 
   await t.step("a mount can give the space of deleted files back to all disks", async () => {
     await primary.resync(b, FULL_SPEED);
@@ -88,8 +109,13 @@ Deno.test("a volume that is larger than its disks takes only the space of its da
     const allTaken = () => Promise.all(nodes.map(async ({ copy }) => (await copy.usage()).allocatedBytes));
     const [files, before] = [await kept(), await allTaken()];
     await Deno.remove(`${a.data}/deleted`);
+    await primary.flush();
+    await primary.abort();
+    await a.mount([b], { trims: true });
+    assert.ok(primary.hasSkippedTrim, "its journal had to be replayed");
     assert.ok(await primary.unmount());
     await a.mount([b], { trims: true });
+    assert.ok(!primary.hasSkippedTrim);
     for (const [at, bytes] of (await allTaken()).entries()) assert.ok(bytes < before[at] - 10 * MIB);
     assert.deepEqual([await kept(), await primary.compare(b, FULL_SPEED)], [files, []]);
     await primary.serve([]);
@@ -105,7 +131,7 @@ Deno.test("a volume that is larger than its disks takes only the space of its da
     await sleep(1_000);
     assert.deepEqual(await b.copy.mirror.state(), { kind: "open" });
     await Promise.all([
-      write("first", 20),
+      write("first", 32),
       until("the export stops", async () => (await b.copy.mirror.state()).kind === "failed")
         .finally(() => primary.serve([])),
     ]);

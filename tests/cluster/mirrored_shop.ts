@@ -1,7 +1,7 @@
 import { readdirSync } from "node:fs";
 import { copiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { MIN_COPY_BYTES } from "../../runtime/mirror/contract.ts";
+import { type BlockCopy, MIN_COPY_BYTES } from "../../runtime/mirror/contract.ts";
 import { MemoryBlockStore } from "../../runtime/mirror/testing/memory_store.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
@@ -113,6 +113,16 @@ export class MirroredShop implements AsyncDisposable {
 
   blocksOf({ name }: TestNode): MemoryBlockStore {
     return this.#stores.get(name)!;
+  }
+
+  /** Returns the copy of the volume's primary. */
+  primaryCopy(holder: TestNode): BlockCopy {
+    const { copyId } = holder.running.volumeRecords.registers(VOLUME)[0];
+    const dir = `${holder.dataDir}/volumes/.mirrors`;
+    return this.blocksOf(holder).copy(
+      copyId,
+      `${dir}/${readdirSync(dir).find((name) => name.includes(copyId))}`,
+    );
   }
 
   runsOn({ running }: TestNode): boolean {

@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
 import { CopyFiles } from "../../agent/storage/mirrors/copy_files.ts";
 import { CopyNodes } from "../../agent/storage/mirrors/copy_nodes.ts";
+import { RESYNC_BACKOFF } from "../../agent/storage/mirrors/core/slow_mirrors.ts";
 import { amend, keepInSync } from "../../agent/storage/mirrors/core/steps.ts";
 import { copiesOf, minCopiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
+import { type BlockCopy, PeerError } from "../../runtime/mirror/contract.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
 import { type TestNode, untilRecordsAgree } from "./nodes.ts";
@@ -198,7 +200,7 @@ Deno.test("the defaults hold when the mirrors fill up, and while a node is away"
     const { copyId } = valueOn(holder);
     prototype.room = async function (id) {
       const found = await room.call(this, id);
-      return id === copyId ? found : { ...found, roomBytes: 0, reserveBytes: 4 << 20 };
+      return id === copyId ? found : { ...found, roomBytes: 2 << 20, reserveBytes: 4 << 20 };
     };
     const workload = () => holder.running.cluster.core.list()[0].workload;
     let count = 0;
@@ -209,9 +211,28 @@ Deno.test("the defaults hold when the mirrors fill up, and while a node is away"
     });
     assert.match(workload().reason, /filling the disk of node "n\d", where a copy of volume "shop_pg" takes/);
     assert.equal(shop.inSync(holder).length, 3);
-    stubs.dispose();
     await ok(holder, "restart shop");
     assert.ok(shop.runsOn(holder));
+    await until(
+      "all nodes know the cause",
+      () => shop.nodes.every((node) => valueOn(node).mirroring!.trimAtBytes),
+    );
+
+    // The owner deletes files. The first mount fails on a mirror, and the second must replay the journal.
+    const copy: BlockCopy = shop.primaryCopy(holder), { primary } = copy;
+    const mount = primary.mount.bind(primary), trims: unknown[] = [];
+    copy.deletedSpace = () =>
+      Promise.resolve({ dataBytes: 0, deletedBytes: trims.length < 3 ? 32 << 20 : 0 });
+    primary.mount = (peers, identity, options) => {
+      Object.assign(primary, { hasSkippedTrim: trims.push(options?.trims) === 2 });
+      return trims.length > 1
+        ? mount(peers, identity, options)
+        : Promise.reject(new PeerError(peers[0].id, "reset"));
+    };
+    await until("the space is given back", () => trims.length === 3 && shop.runsOn(holder));
+    assert.deepEqual(trims, [true, true, true]);
+    stubs.dispose();
+    await shop.untilProtected();
   });
 
   await step("the copies that cannot be used are listed with their reasons", async () => {
@@ -341,4 +362,22 @@ Deno.test("down succeeds while a mirror that the minimum needs is dead", async (
   shop.fail(mirror);
   await ok(holder, "down shop");
   await until("the container is gone", () => holder.running.cluster.core.list().length === 0);
+});
+
+Deno.test("a mirror that was dropped for its slowness is resynced at once when the other mirror dies", async () => {
+  await using shop = new MirroredShop();
+  shop.minCopies = 0;
+  const { holder, mirror, voter } = await shop.start();
+  await ok(holder, `volume set ${VOLUME} --copies 3 --min-copies 1`);
+  const { primary } = shop.primaryCopy(holder), check = primary.check.bind(primary);
+  const slow = () => copiesOf(valueOn(holder)).find(({ nodeName }) => nodeName === voter.name)!;
+  using stubs = new DisposableStack();
+  const { firstMs } = RESYNC_BACKOFF;
+  stubs.defer(() => void (RESYNC_BACKOFF.firstMs = firstMs));
+  RESYNC_BACKOFF.firstMs = RESYNC_BACKOFF.maxMs;
+  primary.check = async (ms) => ({ ...await check(ms), lags: [{ id: slow().id, isSaturated: true }] });
+  await until("it is dropped", () => slow().isSlow && !slow().isInSync);
+  primary.check = check;
+  shop.fail(mirror);
+  await until("it is in sync again", () => slow().isInSync);
 });

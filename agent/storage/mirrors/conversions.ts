@@ -23,6 +23,8 @@ type Pause = (work: () => Promise<void>) => Promise<void>;
 const UNUSED: Pause = (work) => work();
 /** How often a conversion checks that its new disk image still accepts writes, in milliseconds. */
 const FLUSH_CHECK_MS = 5_000;
+/** Maximum number of remounts for one trim. A mount after an unclean unmount only replays the journal. */
+const TRIM_TRIES = 3;
 
 /**
  * Converts a volume between a plain directory and a disk image, or enlarges it, to match its settings. Files
@@ -110,13 +112,19 @@ export class Conversions {
     });
   }
 
-  /** Remounts the volume to give the space of its deleted files back to the disks. Its workloads are restarted. */
+  /**
+   * Remounts the volume to give the space of its deleted files back to the disks. Its workloads are restarted.
+   * Afterwards, `VolumeMount.trimsNext` is still set if no unmount was clean.
+   */
   trim(): Promise<void> {
     const { directories, note } = this.#context;
-    const { name } = this.#mount;
+    const mount = this.#mount, { name } = mount;
     return this.#interrupt(async () => {
       using _sealed = await directories.managedDirectories?.seal([name]);
-      await this.#withoutUsers(() => this.#remount(() => Promise.resolve(this.#mount.trimsNext = true)));
+      await this.#withoutUsers(async () => {
+        mount.trimsNext = true;
+        for (let tries = 0; mount.trimsNext && tries < TRIM_TRIES; tries++) await this.#remount();
+      });
       note(`volume "${name}" was mounted again, to give the space of its deleted files back`, name);
     });
   }

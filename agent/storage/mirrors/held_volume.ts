@@ -114,7 +114,7 @@ export class HeldVolume {
     watch: { everyMs: TICK_MS, work: () => this.#watch() },
     slow: { everyMs: TICK_MS, retryMs: MAINTENANCE_MS, work: () => this.#reportSlowCopies() },
     repair: { everyMs: TICK_MS, work: () => this.#mayRepair ? this.repairs.run() : undefined },
-    reserve: { everyMs: MAINTENANCE_MS, work: () => this.#reserve.stopIfFilling() },
+    reserve: { everyMs: MAINTENANCE_MS, work: () => this.#reserve.enforce() },
     track: { everyMs: TRACK_MS, work: () => this.mount.trackWrites() },
     upkeep: { everyMs: MAINTENANCE_MS, retryMs: RETRY_MS, work: () => this.#keepUp() },
     spare: {

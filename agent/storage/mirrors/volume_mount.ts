@@ -96,7 +96,7 @@ export class VolumeMount {
    * mounted. If the reason concerns a mirror, it names that mirror's node.
    */
   dataPath: DataPath | undefined;
-  /** Whether the next mount first gives the space of deleted files back to the disks. */
+  /** Whether mounts first give the space of deleted files back to the disks, until one has succeeded in that. */
   trimsNext = false;
   /** While the volume has too few usable copies: why each of the others is unusable, by copy id. */
   faults: ReadonlyMap<string, string> | undefined;
@@ -118,6 +118,8 @@ export class VolumeMount {
    */
   #isUninterrupted = false;
   #hasAnnouncedFetch = false;
+  /** See {@linkcode limitImage}. */
+  #imageBytes = Infinity;
   /** Aborted when another copy becomes the primary. See {@linkcode endTerm}. */
   #term = new AbortController();
   /**
@@ -459,22 +461,24 @@ export class VolumeMount {
     const { store } = this.#context;
     const isSingle = isSingleImage(this.value);
     const stored = await store.get(this.name);
-    await this.#applyLimit();
+    await this.#applyLimits().catch((error) => {
+      if (growsByItself(this.value)) return;
+      this.#context.note(`volume "${this.name}" can exceed its size: ${reasonOf(error)}`, this.name);
+    });
     if (stored && isSingle !== Boolean(stored.isSingle)) await store.mark(this.name, "single", isSingle);
   }
 
-  /**
-   * Applies the volume's size limit to the mounted file system, which may have grown larger before the limit
-   * was set. Never throws.
-   */
-  async #applyLimit(): Promise<void> {
-    const { limitBytes } = this.value.mirroring!;
-    if (!this.isOpen || !limitBytes || growsByItself(this.value)) return;
-    try {
-      await this.copy.primary.limit(limitBytes);
-    } catch (error) {
-      this.#context.note(`volume "${this.name}" can exceed its size: ${reasonOf(error)}`, this.name);
-    }
+  /** Limits the space that each copy may take on its disk. The limit also holds for later mounts. */
+  async limitImage(imageBytes: number): Promise<void> {
+    if (imageBytes === Infinity && this.#imageBytes === Infinity) return;
+    this.#imageBytes = imageBytes;
+    await this.#applyLimits();
+  }
+
+  /** Applies the limits to the mounted file system, which may have grown larger before its size was set. */
+  async #applyLimits(): Promise<void> {
+    const filesBytes = this.value.mirroring!.limitBytes || Infinity;
+    if (this.isOpen) await this.copy.primary.limit({ filesBytes, imageBytes: this.#imageBytes });
   }
 
   /**
@@ -854,9 +858,9 @@ export class VolumeMount {
     const term = this.#term.signal;
     const peers = mirrors.map((each) => this.peer(each));
     const options = { ...await this.journaling.options(), trims: this.trimsNext };
-    this.trimsNext = false;
     term.throwIfAborted();
     await this.copy.primary.mount(peers, identity, options);
+    if (options.trims && !this.copy.primary.hasSkippedTrim) this.trimsNext = false;
   }
 
   /**

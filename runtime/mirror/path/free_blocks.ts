@@ -21,11 +21,14 @@ const MAX_LISTING_BYTES = 128 << 20;
 /** Signs of a journal to replay, a recorded error, or a damaged group descriptor. `dumpe2fs` succeeds despite them. */
 const DOUBTS = /needs_recovery|^Journal start: +[1-9]|^FS Error count:|\(EXPECTED /m;
 
-/** Punches holes where the file system has no data. `client` must write to all copies of the volume. */
+/**
+ * Punches holes where the file system has no data. `client` must write to all copies of the volume. Returns false,
+ * and frees nothing, if the last unmount was not clean.
+ */
 export async function freeUnusedBlocks(
   image: Image,
   { client, signal }: { client: NbdClient; signal: AbortSignal },
-): Promise<void> {
+): Promise<boolean> {
   // Without a listing, the mount goes on. Otherwise the next attempt would restart the workloads again.
   const result = await runCommand({
     ...sandboxed({ program: "dumpe2fs", args: [image.path] }, { readable: [image.path] }),
@@ -39,6 +42,7 @@ export async function freeUnusedBlocks(
     rest = blocks.length < MAX_LISTED_BLOCKS ? [] : subtract(rest, [{ first: 0, count: blocks.at(-1)! + 1 }]);
   }
   await untilAborted(client.flush(), signal);
+  return !result?.stdout.match(/^Filesystem features:.* needs_recovery/m);
 }
 
 /**

@@ -15,6 +15,7 @@ import {
   type PrimaryState,
   type Snapshot,
   SNAPSHOT_REASONS,
+  type SpaceLimits,
   TRAILER_BYTES,
 } from "../contract.ts";
 import { compareParts } from "../resync/comparison.ts";
@@ -344,8 +345,8 @@ export class MemoryPrimary implements Primary {
     return snapshot;
   }
 
-  limit(limitBytes: number): Promise<void> {
-    return Promise.try(() => void (this.#requireMount().limitBytes = limitBytes));
+  limit({ filesBytes }: SpaceLimits): Promise<void> {
+    return Promise.try(() => void (this.#requireMount().limitBytes = filesBytes));
   }
 
   copyFiles(direction: "in" | "out", dir: string): ReturnType<Primary["copyFiles"]> {

@@ -189,6 +189,11 @@ export interface Mirroring extends VolumeSettings {
   /** Whether the volume's file system is low on space or inodes. */
   isNearlyFull: boolean;
   /**
+   * Set from when the volume has filled a mirror's disk until all mirrors have room again. Meanwhile, its workloads
+   * are restarted to give space back once deleted files take this many bytes.
+   */
+  trimAtBytes?: number;
+  /**
    * Whether the primary has mounted the file system read-only, because it cannot be repaired automatically.
    */
   isDamaged: boolean;
