@@ -1,7 +1,6 @@
 import { isIP } from "node:net";
-import { reasonOf } from "../../runtime/lib/errors.ts";
-import { readIfExists, writeAtomically } from "../../runtime/lib/files.ts";
-import type { Log } from "../../runtime/lib/log.ts";
+import { JsonFile } from "../../runtime/lib/json_file.ts";
+import { type Log, onFailure } from "../../runtime/lib/log.ts";
 import type { InterfaceAddress } from "../../gossip/mod.ts";
 
 /**
@@ -18,19 +17,23 @@ export async function readRememberedAddress(
   dataDir: string,
   log: Log,
 ): Promise<InterfaceAddress | undefined> {
-  const file = `${dataDir}/${ADDRESS_FILE}`;
-  try {
-    const text = await readIfExists(file);
-    if (text === undefined) return undefined;
-    const { name, address } = JSON.parse(text);
-    if (typeof name !== "string" || isIP(address) === 0) throw new Error("it has no address");
-    return { name, address };
-  } catch (error) {
-    log.warn("cannot read this node's address, choosing one", { file, reason: reasonOf(error) });
-  }
+  const file = addressFile(dataDir);
+  return await file.read().catch(
+    onFailure(log).warn("cannot read this node's address, choosing one", { file: file.path }),
+  ) ?? undefined;
 }
 
 /** Stores the node's network interface and IP address for the agent's next start. */
 export function rememberAddress(dataDir: string, { name, address }: InterfaceAddress): Promise<void> {
-  return writeAtomically(`${dataDir}/${ADDRESS_FILE}`, `${JSON.stringify({ name, address })}\n`);
+  return addressFile(dataDir).write({ name, address });
+}
+
+function addressFile(dataDir: string): JsonFile<InterfaceAddress> {
+  return new JsonFile(`${dataDir}/${ADDRESS_FILE}`, {
+    onDamage: "throw",
+    decode({ name, address }) {
+      if (typeof name !== "string" || isIP(address) === 0) throw new Error("it has no address");
+      return { name, address };
+    },
+  });
 }

@@ -1,6 +1,7 @@
 import { dirname } from "node:path";
 import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import { JsonFile } from "../../runtime/lib/json_file.ts";
 
 /** Maximum size of a key ring file, in bytes. */
 const MAX_BYTES = 1024 * 1024;
@@ -9,20 +10,18 @@ const MAX_BYTES = 1024 * 1024;
  * Reads a key ring file in Serf's format. Returns the keys, the primary first; undefined if the file does not exist.
  * Throws an Error if the file is invalid.
  */
-export async function readKeyring(path: string): Promise<Uint8Array[] | undefined> {
-  try {
-    const { size } = await Deno.stat(path);
-    if (size > MAX_BYTES) throw new Error(`it has ${size} bytes, the limit is ${MAX_BYTES}`);
-    const parsed: unknown = JSON.parse(await Deno.readTextFile(path));
-    if (!Array.isArray(parsed) || !parsed.every((key) => typeof key === "string")) {
-      throw new Error("it is not an array of base64 keys");
-    }
-    return parsed.map((key) => Uint8Array.fromBase64(key));
-  } catch (cause) {
-    if (cause instanceof Deno.errors.NotFound) return undefined;
-    const reason = reasonOf(cause);
-    throw new Error(`Cannot read key ring "${path}": ${reason}`, { cause });
-  }
+export function readKeyring(path: string): Promise<Uint8Array[] | undefined> {
+  return new JsonFile(path, {
+    title: "key ring",
+    onDamage: "throw",
+    maxBytes: MAX_BYTES,
+    decode(stored: unknown) {
+      if (!Array.isArray(stored) || !stored.every((key) => typeof key === "string")) {
+        throw new Error("it is not an array of base64 keys");
+      }
+      return stored.map((key) => Uint8Array.fromBase64(key));
+    },
+  }).read();
 }
 
 /**

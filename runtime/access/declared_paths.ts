@@ -1,4 +1,5 @@
-import { makeDirectory, readJsonIfExists, writeAtomically } from "../lib/files.ts";
+import { makeDirectory } from "../lib/files.ts";
+import { JsonFile } from "../lib/json_file.ts";
 
 /**
  * Maximum number of resolved paths that are stored for one mount whose host path contains symbolic links.
@@ -34,16 +35,16 @@ export interface DeclaredPath {
  */
 export class DeclaredPaths {
   readonly #directory: string;
-  readonly #file: string;
+  readonly #file: JsonFile<DeclaredPath[]>;
 
   constructor(dataDir: string, application: string) {
     this.#directory = `${dataDir}/declared-paths`;
-    this.#file = `${this.#directory}/${application}.json`;
+    this.#file = new JsonFile(`${this.#directory}/${application}.json`, { onDamage: "throw" });
   }
 
   /** Returns the host paths that were declared for this application, oldest first. */
   list(): DeclaredPath[] {
-    return readJsonIfExists(this.#file) ?? [];
+    return this.#file.readSync() ?? [];
   }
 
   /**
@@ -62,7 +63,6 @@ export class DeclaredPaths {
         -MAX_TARGETS,
       )
     );
-    const text = JSON.stringify(kept);
-    if (text !== JSON.stringify(stored)) await writeAtomically(this.#file, text);
+    if (JSON.stringify(kept) !== JSON.stringify(stored)) await this.#file.write(kept);
   }
 }

@@ -1,6 +1,7 @@
 import { allowedPath, Allowlist, splitEntry } from "./allowlist.ts";
 import { DeclaredPaths } from "./declared_paths.ts";
-import { makeDirectory, readJsonIfExists, writeAtomically } from "../lib/files.ts";
+import { makeDirectory } from "../lib/files.ts";
+import { JsonFile } from "../lib/json_file.ts";
 
 /**
  * Lists the allowlist entries for host paths that root's deploys and jobs have given to an application on this
@@ -12,17 +13,17 @@ export class DeployedPaths {
   readonly #dataDir: string;
   readonly #application: string;
   readonly #directory: string;
-  readonly #file: string;
+  readonly #file: JsonFile<string[]>;
 
   constructor(dataDir: string, application: string) {
     this.#dataDir = dataDir;
     this.#application = application;
     this.#directory = `${dataDir}/deployed-paths`;
-    this.#file = `${this.#directory}/${application}.json`;
+    this.#file = new JsonFile(`${this.#directory}/${application}.json`, { onDamage: "throw" });
   }
 
   list(): string[] {
-    return readJsonIfExists(this.#file) ?? this.#inferred();
+    return this.#file.readSync() ?? this.#inferred();
   }
 
   /** Adds entries. Call this before the allowlist changes. */
@@ -38,7 +39,7 @@ export class DeployedPaths {
     await makeDirectory(this.#directory, { mode: 0o700 });
     using lock = await Deno.open(`${this.#directory}/lock`, { create: true, write: true, mode: 0o600 });
     await lock.lock(true);
-    await writeAtomically(this.#file, JSON.stringify(change(this.list())));
+    await this.#file.write(change(this.list()));
   }
 
   /** Release 0.5.0 kept no such list. An entry counts as deployed if a deploy has mounted exactly its path. */

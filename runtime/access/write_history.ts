@@ -1,4 +1,4 @@
-import { readJsonIfExists, writeAtomically } from "../lib/files.ts";
+import { JsonFile } from "../lib/json_file.ts";
 import { isWithin } from "../lib/paths.ts";
 
 /** A file or directory of this machine. */
@@ -38,14 +38,14 @@ export interface PathWriters {
  * cannot change.
  */
 export class WriteHistory {
-  readonly #file: string;
+  readonly #file: JsonFile<WritablePath[]>;
 
   constructor(dataDir: string) {
-    this.#file = `${dataDir}/write-history.json`;
+    this.#file = new JsonFile(`${dataDir}/write-history.json`, { onDamage: "throw" });
   }
 
   list(): WritablePath[] {
-    return readJsonIfExists(this.#file) ?? [];
+    return this.#file.readSync() ?? [];
   }
 
   /**
@@ -54,9 +54,9 @@ export class WriteHistory {
    */
   async add(paths: readonly WritablePath[]): Promise<void> {
     if (this.#missing(paths).length === 0) return;
-    using lock = await Deno.open(`${this.#file}.lock`, { create: true, write: true, mode: 0o600 });
+    using lock = await Deno.open(`${this.#file.path}.lock`, { create: true, write: true, mode: 0o600 });
     await lock.lock(true);
-    await writeAtomically(this.#file, JSON.stringify([...this.list(), ...this.#missing(paths)]));
+    await this.#file.write([...this.list(), ...this.#missing(paths)]);
   }
 
   #missing(paths: readonly WritablePath[]): WritablePath[] {

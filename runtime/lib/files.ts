@@ -245,11 +245,6 @@ export function unlessMissing<T>(operation: () => T): T | undefined {
   }
 }
 
-/** Returns the content of a JSON file; undefined if it does not exist. */
-export function readJsonIfExists<T>(path: string): T | undefined {
-  return unlessMissing(() => JSON.parse(Deno.readTextFileSync(path)));
-}
-
 /** Throws an Error if anyone but its owner has access to a file. */
 export function requirePrivate({ mode }: Pick<Deno.FileInfo, "mode">): void {
   if (mode !== null && (mode & 0o077) !== 0) {

@@ -17,8 +17,8 @@ import {
   readIfExists,
   syncDirectory,
   syncTree,
-  writeAtomically,
 } from "../lib/files.ts";
+import { JsonFile } from "../lib/json_file.ts";
 import { isVolumeName, VOLUME_NAME_RULE } from "./names.ts";
 
 /** Directory of the volumes in the agent's data directory. */
@@ -124,10 +124,7 @@ export class VolumeStore {
     // volume.
     await makeDirectory(this.dir, { mode: 0o700 });
     await makeDirectory(path, { mode: 0o700 });
-    await writeAtomically(
-      `${path}/volume.json`,
-      JSON.stringify({ name, copy, createdAtMs, workload, target }),
-    );
+    await metadataFile(path).write({ name, copy, createdAtMs, workload, target });
   }
 
   /** Sets or clears a flag of an existing volume. Resolves when the change is on disk. */
@@ -158,7 +155,7 @@ export class VolumeStore {
     try {
       await fill(draft);
       if (!isSynced) await syncTree(draft);
-      await writeAtomically(`${draft}/volume.json`, JSON.stringify(volume));
+      await metadataFile(draft).write(volume);
       await Deno.rename(draft, path);
     } catch (error) {
       await Deno.remove(draft, { recursive: true });
@@ -220,20 +217,14 @@ export class VolumeStore {
    * data can still be used.
    */
   async read(name: string, dir = this.path(name)): Promise<StoredVolume> {
-    const [text, files = []] = await Promise.all([
-      readIfExists(`${dir}/volume.json`),
+    const [stored, files = []] = await Promise.all([
+      metadataFile(dir).read(),
       readdir(dir).catch(ignoreMissing),
     ]);
     const [isTaken, isReleased, isLeased, isMirrored] = [TAKEN_FROM_FILE, "released", "leased", "mirrored"]
       .map((file) => files.includes(file));
     const takenFrom = isTaken ? await readIfExists(`${dir}/${TAKEN_FROM_FILE}`) : undefined;
-    let stored: Partial<StoredVolume> = {};
-    try {
-      stored = JSON.parse(text ?? "{}") ?? {};
-    } catch (error) {
-      if (!(error instanceof SyntaxError)) throw error;
-    }
-    const { copy, createdAtMs, workload, target, isProvisional } = stored;
+    const { copy, createdAtMs, workload, target, isProvisional } = stored ?? {};
     return {
       ...(takenFrom !== undefined && { takenFrom }),
       ...(isProvisional === true && { isProvisional }),
@@ -248,6 +239,10 @@ export class VolumeStore {
       target: typeof target === "string" ? target : "",
     };
   }
+}
+
+function metadataFile(dir: string): JsonFile<Partial<StoredVolume>> {
+  return new JsonFile(`${dir}/volume.json`, { onDamage: () => undefined });
 }
 
 function isCopy(copy: Partial<VolumeCopy> | undefined): copy is VolumeCopy {

@@ -17,7 +17,8 @@ export class SourceDisks {
   readonly #file: JsonFile<MountPoints>;
 
   constructor(dataDir: string) {
-    this.#file = new JsonFile(`${dataDir}/source-disks.json`, { onDamage: "throw", check: Object.keys });
+    const decode = (stored: MountPoints) => Object.fromEntries(Object.entries(stored));
+    this.#file = new JsonFile(`${dataDir}/source-disks.json`, { onDamage: "throw", decode });
   }
 
   /**

@@ -1,9 +1,11 @@
+import { dirname } from "node:path";
 import { createCipheriv, createDecipheriv, createHmac, randomBytes } from "node:crypto";
 import { Mutex } from "async-mutex";
 import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { ignoreMissing, syncDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
-import type { Log } from "../../../runtime/lib/log.ts";
+import { ignoreMissing, syncDirectory } from "../../../runtime/lib/files.ts";
+import { JsonFile } from "../../../runtime/lib/json_file.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { type AuthHeaders, bearerOf } from "../guard.ts";
 
 /** Lifetime of a browser session, milliseconds. The user must then log in again. */
@@ -122,8 +124,8 @@ interface Session {
  * The open browser sessions, indexed by a hash of the session key. A session that is not listed is invalid.
  */
 export class SessionList {
-  readonly #sessions = new Map<string, Session>();
-  #file: { dataDir: string; log: Log } | undefined;
+  #sessions = new Map<string, Session>();
+  #storage: { file: JsonFile<Map<string, Session>, [string, Session][]>; log: Log } | undefined;
   readonly #saving = new Mutex();
   #isChanged = false;
 
@@ -133,17 +135,14 @@ export class SessionList {
    */
   static async open(dataDir: string, log: Log): Promise<SessionList> {
     const list = new SessionList();
-    list.#file = { dataDir, log };
-    try {
-      const text = await Deno.readTextFile(`${dataDir}/${SESSIONS_FILE}`);
-      for (const [id, { client, expiresAtMs }] of JSON.parse(text)) {
-        list.#sessions.set(id, { client, expiresAtMs });
-      }
-    } catch (error) {
-      if (!(error instanceof Deno.errors.NotFound)) {
-        log.warn("cannot read the sessions of the dashboard", { reason: reasonOf(error) });
-      }
-    }
+    const file = new JsonFile(`${dataDir}/${SESSIONS_FILE}`, {
+      onDamage: "throw",
+      decode: (stored: [string, Session][]) =>
+        new Map(stored.map(([id, { client, expiresAtMs }]) => [id, { client, expiresAtMs }])),
+    });
+    list.#storage = { file, log };
+    list.#sessions =
+      await file.read().catch(onFailure(log).warn("cannot read the sessions of the dashboard")) ?? new Map();
     return list;
   }
 
@@ -175,12 +174,11 @@ export class SessionList {
   }
 
   async #write(): Promise<void> {
-    if (this.#file === undefined || !this.#isChanged) return;
-    const { dataDir, log } = this.#file;
-    const path = `${dataDir}/${SESSIONS_FILE}`;
+    if (this.#storage === undefined || !this.#isChanged) return;
+    const { file, log } = this.#storage;
     this.#isChanged = false;
     try {
-      await writeAtomically(path, JSON.stringify([...this.#sessions]));
+      await file.write([...this.#sessions]);
     } catch (error) {
       log.warn(
         "cannot store the sessions of the dashboard; users must log in again after the agent restarts",
@@ -191,8 +189,8 @@ export class SessionList {
       this.#isChanged = true;
       // If the session list cannot be written, delete the outdated file, because it may list a session that
       // has been closed. Deleting works even on a full disk.
-      await Deno.remove(path).catch(ignoreMissing);
-      await syncDirectory(dataDir);
+      await Deno.remove(file.path).catch(ignoreMissing);
+      await syncDirectory(dirname(file.path));
     }
   }
 }

@@ -1,6 +1,7 @@
+import { dirname } from "node:path";
 import type { ClusterKeys } from "../../../proto/gen/hypercore/v1/member_pb.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { makeDirectory, requirePrivate, writeAtomically } from "../../../runtime/lib/files.ts";
+import { makeDirectory } from "../../../runtime/lib/files.ts";
+import { JsonFile } from "../../../runtime/lib/json_file.ts";
 
 /** Name of the file with the cluster's secrets, in the data directory. */
 export const SECRETS_FILE = "cluster.keyring";
@@ -17,17 +18,18 @@ export const MAX_SECRETS = 2;
 
 /** Content of the secrets file. The current secret is the first one. */
 type Ring = Pick<ClusterKeys, "version" | "secrets">;
+type StoredRing = { version: number; secrets: string[] };
 
 /**
  * Secrets shared by all enrolled nodes, the current one first. The keys for calls between nodes, forwarded requests and encrypted
  * records are derived from them.
  */
 export class ClusterSecrets {
-  readonly #path: string;
+  readonly #file: JsonFile<Ring, StoredRing>;
   #ring: Ring;
 
-  private constructor(path: string, ring: Ring) {
-    this.#path = path;
+  private constructor(file: JsonFile<Ring, StoredRing>, ring: Ring) {
+    this.#file = file;
     this.#ring = ring;
   }
 
@@ -36,16 +38,13 @@ export class ClusterSecrets {
    * Error with the file's path if the file is damaged or accessible to other users.
    */
   static async open(dataDir: string): Promise<ClusterSecrets> {
-    const path = `${dataDir}/${SECRETS_FILE}`;
-    try {
-      requirePrivate(await Deno.lstat(path));
-      return new ClusterSecrets(path, parse(await Deno.readTextFile(path)));
-    } catch (cause) {
-      if (cause instanceof Deno.errors.NotFound) {
-        return new ClusterSecrets(path, { version: 0n, secrets: [] });
-      }
-      throw new Error(`Cannot read the cluster's secrets "${path}": ${reasonOf(cause)}`, { cause });
-    }
+    const file = new JsonFile(`${dataDir}/${SECRETS_FILE}`, {
+      title: "the cluster's secrets",
+      onDamage: "throw",
+      isPrivate: true,
+      decode,
+    });
+    return new ClusterSecrets(file, await file.read() ?? { version: 0n, secrets: [] });
   }
 
   /** Whether this node has the cluster's secret keys, which means that it was admitted as a member. */
@@ -65,16 +64,11 @@ export class ClusterSecrets {
   /** Replaces the cluster's shared secrets. The new secrets are written to disk before they take effect. */
   async replace({ version, secrets }: Ring): Promise<void> {
     const ring = { version, secrets: secrets.slice(0, MAX_SECRETS) };
-    const text = JSON.stringify({
+    await makeDirectory(dirname(this.#file.path));
+    await this.#file.write({
       version: Number(version),
       secrets: ring.secrets.map((secret) => secret.toBase64()),
     });
-    try {
-      await makeDirectory(this.#path.slice(0, this.#path.lastIndexOf("/")));
-      await writeAtomically(this.#path, `${text}\n`);
-    } catch (cause) {
-      throw new Error(`Cannot store the cluster's secrets "${this.#path}": ${reasonOf(cause)}`, { cause });
-    }
     this.#ring = ring;
   }
 }
@@ -83,8 +77,7 @@ export function newSecret(): Uint8Array {
   return crypto.getRandomValues(new Uint8Array(SECRET_BYTES));
 }
 
-function parse(text: string): Ring {
-  const { version, secrets } = JSON.parse(text) ?? {};
+function decode({ version, secrets }: StoredRing): Ring {
   if (!Number.isSafeInteger(version) || !Array.isArray(secrets) || secrets.length === 0) {
     throw new Error("it does not contain a version and secrets");
   }

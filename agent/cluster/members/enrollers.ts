@@ -1,8 +1,7 @@
 import { fromBinary } from "@bufbuild/protobuf";
 import { Mutex } from "async-mutex";
 import { type EnrolResponse_Member, MemberRecordSchema } from "../../../proto/gen/hypercore/v1/member_pb.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { writeAtomically } from "../../../runtime/lib/files.ts";
+import { JsonFile } from "../../../runtime/lib/json_file.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { DENIED_PREFIX, MEMBER_PREFIX, type SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
@@ -29,37 +28,37 @@ export interface EnrollersOptions {
  * revisions.
  */
 export class Enrollers {
-  readonly #path: string;
+  readonly #file: JsonFile<Map<string, readonly string[]>, [string, readonly string[]][]>;
   readonly #options: EnrollersOptions;
   /** Ids of the nodes that enrolled each member, keyed by the member's id. Includes revoked members. */
-  readonly #known = new Map<string, readonly string[]>();
+  #known = new Map<string, readonly string[]>();
   #isStale = false;
   readonly #writing = new Mutex();
 
   private constructor(path: string, options: EnrollersOptions) {
-    this.#path = path;
+    this.#file = new JsonFile(path, {
+      title: "the nodes that admitted each member",
+      decode: (stored) => new Map(stored.values()),
+      onDamage: (reason) =>
+        void options.log.warn("cannot read the file that says which node admitted each member", {
+          file: path,
+          reason,
+        }),
+    });
     this.#options = options;
   }
 
   /**
    * Loads the file that says which node has admitted each member to the cluster. From then on, records this
-   * for each new member.
+   * for each new member. A damaged file is rebuilt. Throws if the file is unreadable, because rebuilding loses
+   * what later revisions of the records have replaced.
    */
   static async open(path: string, options: EnrollersOptions): Promise<Enrollers> {
     const own = new Enrollers(path, options);
-    const { records, log } = options;
-    let isNew = false;
-    try {
-      for (const [id, by] of JSON.parse(await Deno.readTextFile(path))) own.#known.set(id, by);
-    } catch (error) {
-      isNew = true;
-      if (!(error instanceof Deno.errors.NotFound)) {
-        log.warn("cannot read the file that says which node admitted each member", {
-          file: path,
-          reason: reasonOf(error),
-        });
-      }
-    }
+    const { records } = options;
+    const known = await own.#file.read();
+    const isNew = known === undefined;
+    own.#known = known ?? new Map();
     for (const record of records.table.records) {
       // The file that lists who enrolled each member may have been missing, so rebuild it from the member
       // records. If a record has been overwritten since the enrolment, the enrolling node is unknown.
@@ -155,7 +154,7 @@ export class Enrollers {
     this.#isStale = true;
     this.#writing.runExclusive(async () => {
       this.#isStale = false;
-      await writeAtomically(this.#path, `${JSON.stringify([...this.#known])}\n`);
+      await this.#file.write([...this.#known]);
     }).catch(onFailure(this.#options.log).error("cannot store which node admitted each member"));
   }
 }

@@ -56,6 +56,16 @@ class View implements AsyncDisposable {
   }
 }
 
+Deno.test("an unreadable list of enrollers is not taken for a missing one", async () => {
+  await using stack = new AsyncDisposableStack();
+  const directory = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path));
+  const { id: nodeId, store: records } = await node();
+  await assert.rejects(
+    Enrollers.open(directory, { nodeId, records, log: silentLog }),
+    /Cannot read the nodes that admitted/,
+  );
+});
+
 Deno.test("later records of a member do not change who enrolled it", async () => {
   const [first, own, bad, direct, invited, indirect] = await Promise.all(Array.from({ length: 6 }, node));
   const all = { first, own, bad, direct, invited, indirect };

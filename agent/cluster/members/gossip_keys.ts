@@ -1,7 +1,7 @@
 import { equalBytes } from "../../../gossip/codec/text.ts";
 import { parseGossipKey } from "./join_address.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { makeDirectory, requirePrivate, writeAtomically } from "../../../runtime/lib/files.ts";
+import { makeDirectory } from "../../../runtime/lib/files.ts";
+import { JsonFile } from "../../../runtime/lib/json_file.ts";
 
 /** Name of the gossip key ring file in the data directory. The file has Serf's format. */
 export const KEYRING_FILE = "gossip.keyring";
@@ -43,7 +43,7 @@ export interface GossipKeys {
  */
 export async function gossipKeys(options: GossipKeyOptions): Promise<GossipKeys> {
   const file = `${options.dataDir}/${KEYRING_FILE}`;
-  const kept = await readRing(file);
+  const kept = await ringFile(options.dataDir).read();
   const { given } = options;
   if (given === undefined && options.insecure) return { keys: [], isNew: false };
   if (given !== undefined) {
@@ -61,7 +61,7 @@ export async function gossipKeys(options: GossipKeyOptions): Promise<GossipKeys>
 
 /** Reports whether a data directory contains a gossip key ring. */
 export async function hasGossipKeys(dataDir: string): Promise<boolean> {
-  return await readRing(`${dataDir}/${KEYRING_FILE}`) !== undefined;
+  return await ringFile(dataDir).read() !== undefined;
 }
 
 /** Stores gossip keys that a member has sent, and returns them as a key ring. */
@@ -70,29 +70,20 @@ export async function writeGossipKeys(dataDir: string, keys: Uint8Array[]): Prom
   return { keys, file: `${dataDir}/${KEYRING_FILE}`, isNew: false };
 }
 
-async function readRing(path: string): Promise<Uint8Array[] | undefined> {
-  try {
-    const { mode, size, isFile } = await Deno.lstat(path);
-    if (!isFile) throw new Error("it is not a file");
-    requirePrivate({ mode });
-    if (size > MAX_FILE_BYTES) throw new Error(`it has more than ${MAX_FILE_BYTES} bytes`);
-    const parsed: unknown = JSON.parse(await Deno.readTextFile(path));
-    if (!Array.isArray(parsed) || parsed.length === 0) throw new Error("it is not a list of keys");
-    return parsed.map((key) => parseGossipKey(String(key)));
-  } catch (cause) {
-    if (cause instanceof Deno.errors.NotFound) return undefined;
-    const reason = reasonOf(cause);
-    throw new Error(`Cannot read the gossip keys "${path}": ${reason}`, { cause });
-  }
+function ringFile(dataDir: string): JsonFile<Uint8Array[], string[]> {
+  return new JsonFile(`${dataDir}/${KEYRING_FILE}`, {
+    title: "the gossip keys",
+    onDamage: "throw",
+    isPrivate: true,
+    maxBytes: MAX_FILE_BYTES,
+    decode(stored) {
+      if (!Array.isArray(stored) || stored.length === 0) throw new Error("it is not a list of keys");
+      return stored.map((key) => parseGossipKey(String(key)));
+    },
+  });
 }
 
 async function writeRing(dataDir: string, keys: readonly Uint8Array[]): Promise<void> {
-  const path = `${dataDir}/${KEYRING_FILE}`;
-  try {
-    await makeDirectory(dataDir);
-    await writeAtomically(path, `${JSON.stringify(keys.map((key) => key.toBase64()))}\n`);
-  } catch (cause) {
-    const reason = reasonOf(cause);
-    throw new Error(`Cannot store the gossip keys "${path}": ${reason}`, { cause });
-  }
+  await makeDirectory(dataDir);
+  await ringFile(dataDir).write(keys.map((key) => key.toBase64()));
 }

@@ -1,7 +1,6 @@
 import { Mutex } from "async-mutex";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { writeAtomically } from "../../../runtime/lib/files.ts";
+import { JsonFile } from "../../../runtime/lib/json_file.ts";
 import type { HostPort } from "../../config.ts";
 import type { EnrolledNodes } from "./enrolled_nodes.ts";
 
@@ -10,28 +9,22 @@ import type { EnrolledNodes } from "./enrolled_nodes.ts";
  * the members after a restart.
  */
 export class KnownAddresses {
-  readonly #path: string;
+  readonly #file: JsonFile<Map<string, HostPort>, [string, HostPort][]>;
   readonly #log: Log;
-  #addresses: ReadonlyMap<string, HostPort>;
+  #addresses: ReadonlyMap<string, HostPort> = new Map();
   readonly #writing = new Mutex();
 
-  private constructor(path: string, options: { addresses: ReadonlyMap<string, HostPort>; log: Log }) {
-    this.#path = path;
-    this.#addresses = options.addresses;
-    this.#log = options.log;
+  private constructor(path: string, log: Log) {
+    this.#file = new JsonFile(path, { onDamage: "throw", decode: (stored) => new Map(stored) });
+    this.#log = log;
   }
 
   /** Loads the addresses from disk. If the file is unreadable, starts without addresses; gossip provides them again. */
   static async open(path: string, log: Log): Promise<KnownAddresses> {
-    let addresses = new Map<string, HostPort>();
-    try {
-      addresses = new Map(JSON.parse(await Deno.readTextFile(path)));
-    } catch (error) {
-      if (!(error instanceof Deno.errors.NotFound)) {
-        log.warn("cannot read the addresses of the other members", { file: path, reason: reasonOf(error) });
-      }
-    }
-    return new KnownAddresses(path, { addresses, log });
+    const known = new KnownAddresses(path, log);
+    const warn = onFailure(log).warn("cannot read the addresses of the other members", { file: path });
+    known.#addresses = await known.#file.read().catch(warn) ?? new Map();
+    return known;
   }
 
   get all(): ReadonlyMap<string, HostPort> {
@@ -50,10 +43,10 @@ export class KnownAddresses {
       ...[...this.#addresses].filter(([id]) => !enrolled.isDenied(id)),
       ...[...found].filter(([id]) => enrolled.isMember(id)),
     ]);
-    const text = JSON.stringify([...addresses].sort());
-    if (text === JSON.stringify([...this.#addresses].sort())) return;
+    const entries = [...addresses].sort();
+    if (JSON.stringify(entries) === JSON.stringify([...this.#addresses].sort())) return;
     this.#addresses = addresses;
-    this.#writing.runExclusive(() => writeAtomically(this.#path, `${text}\n`)).catch(
+    this.#writing.runExclusive(() => this.#file.write(entries)).catch(
       onFailure(this.#log).error("cannot store the addresses of the other members"),
     );
   }

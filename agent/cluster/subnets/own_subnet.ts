@@ -245,11 +245,12 @@ function nextSubnet(
 function subnetFile(dataDir: string): JsonFile<StoredSubnet> {
   const path = `${dataDir}/${SUBNET_FILE}`;
   return new JsonFile<StoredSubnet>(path, {
-    check(stored) {
+    decode(stored) {
       for (const cidr of [stored.cidr, stored.pool ?? DEFAULT_POOL]) parseSubnet(cidr);
       for (const { cidr } of stored.further ?? []) parseSubnet(cidr);
       parseVirtualNetwork(virtualNetworkOf(stored));
       if (!Number.isSafeInteger(stored.sinceMs)) throw new Error("it has no valid timestamp");
+      return stored;
     },
     onDamage(reason) {
       throw new Error(`Cannot read "${path}": ${reason}; delete it and reboot for a new subnet`);

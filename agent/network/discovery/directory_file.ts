@@ -6,13 +6,13 @@ import { Directory } from "./directory.ts";
  * containers, the file does not survive a reboot.
  */
 export class DirectoryFile {
-  readonly #file: JsonFile<Directory["state"]>;
+  readonly #file: JsonFile<Directory, Directory["state"]>;
   #written?: string;
 
   constructor(stateDir: string) {
-    this.#file = new JsonFile<Directory["state"]>(`${stateDir}/private-networks.json`, {
+    this.#file = new JsonFile(`${stateDir}/private-networks.json`, {
       onDamage: () => undefined,
-      check: (state) => new Directory(state),
+      decode: (state) => new Directory(state),
       isVolatile: true,
     });
   }
@@ -22,7 +22,7 @@ export class DirectoryFile {
    * file is missing or damaged.
    */
   async read(): Promise<Directory> {
-    return new Directory(await this.#file.read());
+    return await this.#file.read() ?? new Directory();
   }
 
   /**

@@ -1,5 +1,6 @@
 import { sha256Hex } from "../../../runtime/lib/digests.ts";
-import { removeAll, writeAtomically } from "../../../runtime/lib/files.ts";
+import { removeAll } from "../../../runtime/lib/files.ts";
+import { JsonFile } from "../../../runtime/lib/json_file.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { VolumeSource } from "../../storage/backups/backup_pass.ts";
 import type { VolumeBackup } from "../../storage/backups/consistent_backup.ts";
@@ -65,7 +66,7 @@ export class Staging {
     options: StagingOptions & { restic: Restic },
   ): Promise<Staging> {
     const staging = new Staging(target, options);
-    const newest = await readNewest(`${staging.path}/${NEWEST_FILE}`);
+    const newest = await newestFile(staging.path).read().catch(() => undefined); // An unreadable repository is made anew.
     if (newest === undefined) {
       await Staging.remove(options.dir);
       await target.createSource(staging.path);
@@ -102,7 +103,7 @@ export class Staging {
     using _turn = await this.#writing.acquire();
     this.#newest = new Map([...this.#newest, ...snapshots]);
     const rows = Array.from(this.#newest, ([id, { snapshot, mount }]) => [id, snapshot, mount]);
-    await writeAtomically(`${this.path}/${NEWEST_FILE}`, JSON.stringify(rows));
+    await newestFile(this.path).write(rows);
   }
 
   /**
@@ -133,13 +134,13 @@ function stagingName({ url, recoveryKey }: Target): string {
   return `offsite@${sha256Hex(`${url}\n${recoveryKey}`).slice(0, 16)}`;
 }
 
-/** Reads the list of each volume's newest backup. Returns undefined if the file is missing or damaged. */
-async function readNewest(path: string): Promise<Map<string, VolumeBackup> | undefined> {
-  try {
-    const rows: string[][] = JSON.parse(await Deno.readTextFile(path));
-    if (!rows.every(([, snapshot]) => isHash(snapshot))) return undefined;
-    return new Map(rows.map(([id, snapshot, mount = ""]) => [id, { snapshot, mount }]));
-  } catch {
-    return undefined;
-  }
+/** Returns the file that lists each volume's newest backup. */
+function newestFile(dir: string): JsonFile<Map<string, VolumeBackup>, string[][]> {
+  return new JsonFile(`${dir}/${NEWEST_FILE}`, {
+    onDamage: () => undefined,
+    decode(rows) {
+      if (!rows.every(([, snapshot]) => isHash(snapshot))) throw new Error("a snapshot has an invalid id");
+      return new Map(rows.map(([id, snapshot, mount = ""]) => [id, { snapshot, mount }]));
+    },
+  });
 }

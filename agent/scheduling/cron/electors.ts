@@ -1,7 +1,7 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import { type RunVoteResponse, RunVoteService } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { writeAtomically } from "../../../runtime/lib/files.ts";
+import { JsonFile } from "../../../runtime/lib/json_file.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -151,19 +151,21 @@ export type VoteAnswer = Pick<RunVoteResponse, "objection" | "taken">;
  * node cannot vote differently after a restart.
  */
 export class RunVotes {
-  readonly #path: string;
-  readonly #votes: Map<string, Vote>;
+  readonly #file: JsonFile<Map<string, Vote>, [string, Vote][]>;
+  #votes = new Map<string, Vote>();
   /**
    * Set if the file with this node's votes on scheduled runs was damaged. It is the latest due time of a run
    * on which the node may already have voted. The node abstains from voting on runs up to this time.
    */
-  readonly #lostUntilMs: number;
-  readonly #writes = new SharedRuns(() => writeAtomically(this.#path, JSON.stringify([...this.#votes])));
+  #lostUntilMs = -Infinity;
+  readonly #writes = new SharedRuns(() => this.#file.write([...this.#votes]));
 
-  private constructor(path: string, votes: Map<string, Vote>, lostUntilMs = -Infinity) {
-    this.#lostUntilMs = lostUntilMs;
-    this.#path = path;
-    this.#votes = votes;
+  private constructor(path: string, nowMs: number) {
+    this.#file = new JsonFile(path, {
+      title: "the votes",
+      decode: (stored) => new Map(stored),
+      onDamage: () => void (this.#lostUntilMs = nowMs + MAX_CLOCK_AHEAD_MS),
+    });
   }
 
   /**
@@ -171,15 +173,9 @@ export class RunVotes {
    * from the runs on which it may have voted. Throws an Error if the file cannot be read.
    */
   static async open(path: string, nowMs = Date.now()): Promise<RunVotes> {
-    try {
-      return new RunVotes(path, new Map(JSON.parse(await Deno.readTextFile(path))));
-    } catch (cause) {
-      if (cause instanceof Deno.errors.NotFound) return new RunVotes(path, new Map());
-      if (cause instanceof SyntaxError) return new RunVotes(path, new Map(), nowMs + MAX_CLOCK_AHEAD_MS);
-      throw new Error(`Cannot read the votes "${path}": ${reasonOf(cause)}`, {
-        cause,
-      });
-    }
+    const votes = new RunVotes(path, nowMs);
+    votes.#votes = await votes.#file.read() ?? new Map();
+    return votes;
   }
 
   /**

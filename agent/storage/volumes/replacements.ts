@@ -1,6 +1,7 @@
 import { allDone } from "../../../runtime/lib/async.ts";
 import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
-import { directories, readIfExists, syncDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
+import { directories, syncDirectory } from "../../../runtime/lib/files.ts";
+import { JsonFile } from "../../../runtime/lib/json_file.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { nextCopy, takeBack } from "./core/epochs.ts";
@@ -68,10 +69,10 @@ export class Replacements {
     for (const name of await directories(this.#options.store.dir)) {
       if (!name.startsWith(PREFIX)) continue;
       const id = name.slice(PREFIX.length);
-      const staged = this.#staged(id);
-      const text = await readIfExists(this.#path(id));
-      if (text === undefined || (await staged.list()).length === 0) await this.drop(id);
-      else found.push(JSON.parse(text));
+      const isEmpty = (await this.#staged(id).list()).length === 0;
+      const prepared = isEmpty ? undefined : await this.#file(id).read();
+      if (prepared === undefined) await this.drop(id);
+      else found.push(prepared);
     }
     return found;
   }
@@ -195,7 +196,7 @@ export class Replacements {
       return { register: await this.#confirm(volume), copyId, atMs, untilMs, image };
     }));
     await syncDirectory(store.dir);
-    await writeAtomically(this.#path(id), JSON.stringify(replacement));
+    await this.#file(id).write(replacement);
     return offers;
   }
 
@@ -275,8 +276,8 @@ export class Replacements {
     throw cannot(`use restore "${id.slice(0, 64)}"`, "invalid", "the id is malformed");
   }
 
-  #path(id: string): string {
-    return `${this.#staged(id).dir}/.prepared.json`;
+  #file(id: string): JsonFile<Replacement> {
+    return new JsonFile(`${this.#staged(id).dir}/.prepared.json`, { onDamage: "throw" });
   }
 
   /**

@@ -1,5 +1,5 @@
-import { writeAtomically } from "../../../runtime/lib/files.ts";
-import { canonicalBytes, canonicalJson, isObject, parseCanonical } from "../../../runtime/lib/json.ts";
+import { canonicalBytes, isObject, parseCanonical } from "../../../runtime/lib/json.ts";
+import { JsonFile } from "../../../runtime/lib/json_file.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
 import type { IdentityProver } from "../../cluster/peer/handshake/transcript.ts";
@@ -82,40 +82,37 @@ export const MAX_PINS_BYTES = MAX_PINNED_PEERS * 256;
  * start and pin all peers again. Throws an Error if the file cannot be accessed.
  */
 export async function loadPins(dataDir: string, options: { log: Log }): Promise<PinnedPeers> {
-  const path = `${dataDir}/${PINS_FILE}`;
-  const pins = new PinnedPeers();
-  let entries: unknown;
-  try {
-    const { size } = await Deno.lstat(path);
-    if (size > MAX_PINS_BYTES) throw new SyntaxError(`it is larger than ${MAX_PINS_BYTES} bytes`);
-    entries = JSON.parse(await Deno.readTextFile(path));
-    if (!Array.isArray(entries)) throw new SyntaxError("it does not contain a list");
-    const { unreadable } = pins.load(entries);
-    if (unreadable > 0) options.log.warn("some pinned keys of peers cannot be read", { path, unreadable });
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return pins;
-    if (!(error instanceof SyntaxError)) {
-      throw new Error(`Cannot load the pinned keys "${path}": ${(error as Error).message}`, { cause: error });
-    }
-    await Deno.rename(path, `${path}.damaged`);
+  const file = pinsFile(dataDir, (reason) => {
+    const path = `${file.path}.damaged`;
+    Deno.renameSync(file.path, path);
     options.log.warn("the pinned keys of peers are damaged and were set aside; all are pinned again", {
-      path: `${path}.damaged`,
-      error: error.message,
+      path,
+      error: reason,
     });
+  });
+  const pins = new PinnedPeers();
+  const { unreadable } = pins.load(await file.read() ?? []);
+  if (unreadable > 0) {
+    options.log.warn("some pinned keys of peers cannot be read", { path: file.path, unreadable });
   }
   return pins;
 }
 
-/**
- * Writes the pinned keys of peers to the file atomically. Throws an Error with the file's path on failure.
- */
-export async function savePins(dataDir: string, pins: PinnedPeers): Promise<void> {
-  const path = `${dataDir}/${PINS_FILE}`;
-  try {
-    await writeAtomically(path, `${canonicalJson(pins.dump())}\n`);
-  } catch (error) {
-    throw new Error(`Cannot save the pinned keys "${path}": ${(error as Error).message}`, { cause: error });
-  }
+/** Writes the pinned keys of peers to the file atomically. Throws an Error with the file's path on failure. */
+export function savePins(dataDir: string, pins: PinnedPeers): Promise<void> {
+  return pinsFile(dataDir, "throw").write(pins.dump());
+}
+
+function pinsFile(dataDir: string, onDamage: "throw" | ((reason: string) => undefined)): JsonFile<unknown[]> {
+  return new JsonFile(`${dataDir}/${PINS_FILE}`, {
+    title: "the pinned keys",
+    onDamage,
+    maxBytes: MAX_PINS_BYTES,
+    decode(entries) {
+      if (!Array.isArray(entries)) throw new Error("it does not contain a list");
+      return entries;
+    },
+  });
 }
 
 export interface HandshakeIdentityOptions {

@@ -24,7 +24,7 @@ Deno.test("pins survive a restart, and a damaged file is renamed", async () => {
       assert.equal(await Deno.readTextFile(`${dir}/${PINS_FILE}.damaged`), damaged);
     }
     assert.equal(warnings.length, 3);
-    await assert.rejects(savePins(`${dir}/none`, pins), /Cannot save the pinned keys/);
+    await assert.rejects(savePins(`${dir}/none`, pins), /Cannot store the pinned keys/);
   } finally {
     await Deno.remove(dir, { recursive: true });
   }

@@ -2,9 +2,8 @@ import { create } from "@bufbuild/protobuf";
 import { UsageDaySchema } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
 import type { ContainerUsage } from "../../../runtime/engine.ts";
 import { nextTurn } from "../../../runtime/lib/async.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
 import { canonicalJson } from "../../../runtime/lib/json.ts";
+import { JsonFile } from "../../../runtime/lib/json_file.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
@@ -53,6 +52,8 @@ interface Progress {
   volumes: Record<string, { hourMs: number; kib: number }>;
 }
 
+type MeterState = { progress: Progress; ledger: LedgerState };
+
 /**
  * Adds up this node's proofs, network counters and volume sizes, and writes the signed sums to the store. It
  * follows the proof logs on disk, so it also counts the proofs that an earlier agent wrote before a crash.
@@ -68,7 +69,7 @@ export class Meter {
   #hasChanged = true;
   #isLast = false;
 
-  private constructor(options: MeterOptions, state: { progress: Progress; ledger: LedgerState }) {
+  private constructor(options: MeterOptions, state: MeterState) {
     this.#options = options;
     this.#progress = state.progress;
     this.#ledger = new Ledger(options.identity.nodeId, state.ledger);
@@ -76,13 +77,9 @@ export class Meter {
 
   /** Loads the meter's state. If it is damaged, continues from the signed sums. */
   static async open(options: MeterOptions): Promise<Meter> {
-    const { path, store, identity, startedMs, log } = options;
-    const text = await readIfExists(path);
-    try {
-      if (text !== undefined) return new Meter(options, JSON.parse(text));
-    } catch (error) {
-      log.warn("cannot read how far usage was counted", { path, error: reasonOf(error) });
-    }
+    const { store, identity, startedMs } = options;
+    const stored = await Meter.#file(options).read();
+    if (stored !== undefined) return stored;
     const newest = store.days().filter(({ nodeId }) => nodeId === identity.nodeId)
       .sort((a, b) => b.writtenMs - a.writtenMs).at(0);
     const { firstMs = startedMs, wasUpgraded = false, writtenMs: floorMs = startedMs } = newest ?? {};
@@ -94,21 +91,29 @@ export class Meter {
     return meter;
   }
 
+  static #file(options: MeterOptions): JsonFile<Meter, MeterState> {
+    const { path, log } = options;
+    return new JsonFile(path, {
+      decode: (state) => new Meter(options, state),
+      onDamage: (error) => void log.warn("cannot read how far usage was counted", { path, error }),
+      draft: `${path}.new`,
+    });
+  }
+
   /**
    * Counts the new proofs, and writes the signed sums. With `ifChanged`, writes nothing if the stored sums are
    * current. `isLast` says that the node has no workloads any more, and is about to be removed.
    */
   async save({ ifChanged = false, isLast = false } = {}): Promise<void> {
     using _permit = await this.#lock.acquire();
-    const { path, store, identity: { nodeId }, nowMs } = this.#options;
+    const { store, identity: { nodeId }, nowMs } = this.#options;
     const atMs = nowMs();
     const dayMs = startOf(atMs, DAY_MS);
     if (dayMs < this.#ledger.openFromMs) await this.#reopen(dayMs); // The clock was set back.
     await this.#countProofs();
     this.#isLast ||= isLast;
     if (ifChanged && !this.#hasChanged && store.find({ nodeId, dayMs }) !== undefined) return;
-    const state = { progress: this.#progress, ledger: this.#ledger.state };
-    await writeAtomically(path, JSON.stringify(state), { draft: `${path}.new` });
+    await Meter.#file(this.#options).write({ progress: this.#progress, ledger: this.#ledger.state });
     await this.#writeDays(atMs);
     this.#ledger.closeBefore(startOf(atMs - GRACE_MS, DAY_MS));
     this.#hasChanged = false;

@@ -1,5 +1,6 @@
 import { type RunCommand, stdoutOf } from "../../lib/command.ts";
-import { ignoreMissing, readIfExists, writeAtomically } from "../../lib/files.ts";
+import { ignoreMissing } from "../../lib/files.ts";
+import { JsonFile } from "../../lib/json_file.ts";
 import { bootId } from "../../mirror/daemon.ts";
 import { INTERFACE_PREFIX } from "../interface_names.ts";
 import { IPV6_NETWORK, ipv6Of } from "./addresses.ts";
@@ -50,11 +51,15 @@ interface Enabled {
  * Every method throws `failed`.
  */
 export class Ipv6Routing {
-  readonly #file: string;
+  readonly #file: JsonFile<Enabled>;
   readonly #run: RunCommand;
 
   constructor({ dataDir, run }: { dataDir: string; run: RunCommand }) {
-    this.#file = `${dataDir}/network/ipv6.json`;
+    // A power cut may leave the file empty.
+    this.#file = new JsonFile(`${dataDir}/network/ipv6.json`, {
+      onDamage: () => undefined,
+      isVolatile: true,
+    });
     this.#run = run;
   }
 
@@ -76,9 +81,7 @@ export class Ipv6Routing {
     // that setting at 0, whereas other programs that enable forwarding set it to 1.
     const isOwn = isOff ||
       lines.includes("default/forwarding:0") && (before?.isOwn ?? await this.#isGuarded());
-    if (isOwn !== before?.isOwn) {
-      await writeAtomically(this.#file, JSON.stringify({ bootId: bootId(), isOwn }), { isVolatile: true });
-    }
+    if (isOwn !== before?.isOwn) await this.#file.write({ bootId: bootId(), isOwn });
     // Find the interfaces for which the machine's owner has set `force_forwarding`, with which Linux 6.17 and
     // later forward for individual interfaces. Our firewall rules must keep allowing their packets to be
     // routed.
@@ -93,7 +96,7 @@ export class Ipv6Routing {
     const isOwn = (await this.#enabled())?.isOwn &&
       (await this.#shell(READ)).includes("default/forwarding:0");
     if (isOwn) await this.#shell(WRITE, "0");
-    await Deno.remove(this.#file).catch(ignoreMissing);
+    await Deno.remove(this.#file.path).catch(ignoreMissing);
   }
 
   /**
@@ -105,10 +108,8 @@ export class Ipv6Routing {
   }
 
   async #enabled(): Promise<Enabled | undefined> {
-    const text = await readIfExists(this.#file);
-    // Use the file only if it was written during the current boot. Check this before parsing it, because a
-    // power cut may have left the file empty.
-    return text?.includes(bootId()) ? JSON.parse(text) : undefined;
+    const enabled = await this.#file.read();
+    return enabled?.bootId === bootId() ? enabled : undefined;
   }
 
   /**
