@@ -9,6 +9,7 @@
 import type { HandlerContext } from "@connectrpc/connect";
 import { Mutex } from "async-mutex";
 import type { Registry } from "prom-client";
+import type { Changes } from "../../runtime/lib/changes.ts";
 import type { Ballast } from "../../runtime/machine/ballast.ts";
 import { cannot } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
@@ -91,7 +92,7 @@ export interface ApiOptions {
    * Notifies listeners whenever the machine's addresses may have changed. `listen` returns a function that
    * removes the listener.
    */
-  addresses: { listen(listener: () => void): () => void };
+  addresses: { changes: Changes };
   /** Readiness check. Throws an Error with the reason if this node cannot accept workloads. */
   ready: () => Promise<void>;
   metrics: { text(): Promise<{ contentType: string; body: string }> };
@@ -227,7 +228,7 @@ async function openCertificate(
     );
   };
   stack.defer(key.listen(replace));
-  stack.defer(addresses.listen(() => address() !== named && replace()));
+  stack.use(addresses.changes.listen(() => address() !== named && replace()));
   // Replace the certificate if the node's address has changed while the first one was being created.
   if (address() !== named) replace();
   return tls;
@@ -267,7 +268,8 @@ function openHosts(
       interfaceAddresses: Deno.networkInterfaces().map((each) => each.address),
     });
   update();
-  for (const source of [addresses, settings]) stack.defer(source.listen(update));
+  stack.use(addresses.changes.listen(update));
+  stack.defer(settings.listen(update));
   return hosts;
 }
 

@@ -1,4 +1,5 @@
-import { createHash, timingSafeEqual } from "node:crypto";
+import { timingSafeEqual } from "node:crypto";
+import { sha256 } from "../../runtime/lib/digests.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { makeDirectory, requirePrivate, writeAtomically } from "../../runtime/lib/files.ts";
 import { decodeText } from "../../runtime/lib/text_files/decode.ts";
@@ -42,8 +43,7 @@ export async function lockToken(dataDir: string): Promise<Disposable | undefined
 
 /** Compares two tokens in constant time, even if their lengths differ. */
 export function isSameToken(given: string, wanted: string): boolean {
-  const digest = (text: string) => createHash("sha256").update(text).digest();
-  return timingSafeEqual(digest(given), digest(wanted));
+  return timingSafeEqual(sha256(given), sha256(wanted));
 }
 
 async function readToken(path: string): Promise<string | undefined> {

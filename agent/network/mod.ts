@@ -6,6 +6,7 @@
  */
 
 import { Mutex } from "async-mutex";
+import type { Changes } from "../../runtime/lib/changes.ts";
 import { onFailure } from "../../runtime/lib/log.ts";
 import type { HostNetwork } from "../../runtime/network/host_network.ts";
 import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
@@ -115,7 +116,7 @@ export interface NetworkSubsystem {
    * Keeps the published ports in sync with this machine's addresses and the subnets of all nodes. Call this
    * after the node has joined the cluster.
    */
-  followAddresses(addresses: { listen(listener: () => void): () => void }): Promise<void>;
+  followAddresses(addresses: { changes: Changes }): Promise<void>;
   /**
    * Starts routing DNS names and requests to the workloads of all nodes. Call this after the features have
    * started.
@@ -272,8 +273,9 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       // Disposing `ports` freezes the kernel's forwarding rules. That must happen before the node leaves the
       // cluster, because leaving would otherwise remove the rules for the ports of other nodes' workloads.
       stack.use(ports);
-      for (const source of [addresses, subnets]) stack.defer(source.listen(addressesChanged));
-      stack.defer(addresses.listen(() => memberAddresses.addressesChanged()));
+      stack.use(addresses.changes.listen(addressesChanged));
+      stack.defer(subnets.listen(addressesChanged));
+      stack.use(addresses.changes.listen(() => memberAddresses.addressesChanged()));
       memberAddresses.addressesChanged();
     },
     async serve() {

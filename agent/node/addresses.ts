@@ -1,5 +1,6 @@
 import { Mutex } from "async-mutex";
 import { Endpoint, type InterfaceAddress } from "../../gossip/mod.ts";
+import { Changes } from "../../runtime/lib/changes.ts";
 import { isLoopback } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { AddressEvents } from "../../runtime/network/address_events.ts";
@@ -60,7 +61,8 @@ export class NodeAddresses implements AsyncDisposable {
    * currently has the address. It is undefined if the machine has never had it, for example behind NAT.
    */
   readonly #fixed: { flag: string; host: string; isPresent?: boolean }[];
-  readonly #listeners = new Set<() => void>();
+  /** Notified whenever the machine's addresses may have changed. */
+  readonly changes = new Changes();
   readonly #events: AddressEvents | undefined;
   readonly #dataDir: string;
   /** Whether the node listens on IPv6 addresses too. */
@@ -151,7 +153,7 @@ export class NodeAddresses implements AsyncDisposable {
         former,
       });
       this.#cluster!.moveTo(address);
-      for (const listener of this.#listeners) listener();
+      this.changes.notify();
     }
     await this.#store();
   }
@@ -170,15 +172,6 @@ export class NodeAddresses implements AsyncDisposable {
     return repeat(() => {
       if ((this.#events?.changed(this.#assigned) ?? true) || this.#own?.isLost) check();
     }, { everyMs: POLL_MS });
-  }
-
-  /**
-   * Calls `listener` whenever the machine's addresses may have changed. Returns a function that removes the
-   * listener.
-   */
-  listen(listener: () => void): () => void {
-    this.#listeners.add(listener);
-    return () => this.#listeners.delete(listener);
   }
 
   /** Throws an Error with the reason if the machine lacks an address that the node needs. */
@@ -228,7 +221,7 @@ export class NodeAddresses implements AsyncDisposable {
       }
       void this.#store();
     }
-    for (const listener of this.#listeners) listener();
+    this.changes.notify();
   }
 
   /**

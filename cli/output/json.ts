@@ -9,6 +9,7 @@ import type { Member } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import type { Image } from "../../proto/gen/hypercore/v1/image_pb.ts";
 import { publishedText } from "../../agent/spec/ports.ts";
 import { httpPortsOf } from "../../agent/spec/routing.ts";
+import { compareTexts } from "../../runtime/lib/text.ts";
 
 /** A workload in `list --json`. */
 export interface WorkloadJson {
@@ -94,7 +95,7 @@ export interface ProofJson {
 export function workloadsJson(states: readonly NodeStateResponse[]): WorkloadJson[] {
   return states.flatMap(({ node, workloads }) =>
     workloads.map((each) => workloadJson(each, node?.name || node?.id || ""))
-  ).sort((a, b) => a.id < b.id ? -1 : 1);
+  ).sort((a, b) => compareTexts(a.id, b.id));
 }
 
 /** Converts a workload for `list --json` and `inspect`, without its environment. */

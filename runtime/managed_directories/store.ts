@@ -2,6 +2,7 @@ import { resolve } from "node:path";
 import { sha256Hex } from "../lib/digests.ts";
 import { ignoreMissing, makeDirectory, removeAll, syncDirectory } from "../lib/files.ts";
 import { JsonFile } from "../lib/json_file.ts";
+import { compareTexts } from "../lib/text.ts";
 
 /** Prefix of the id of every managed directory. No container id has this prefix. */
 export const MANAGED_DIRECTORY_PREFIX = "cover_";
@@ -118,7 +119,9 @@ export class ManagedDirectoryStore {
     const entries = await this.#entries();
     const ids = entries.flatMap(({ name }) => /^(\w+)\.json$/.exec(name)?.[1] ?? []);
     const managedDirectories = await Promise.all(ids.map((id) => this.get(id)));
-    return managedDirectories.filter((each) => each !== undefined).sort((a, b) => a.path < b.path ? -1 : 1);
+    return managedDirectories.filter((each) => each !== undefined).sort((a, b) =>
+      compareTexts(a.path, b.path)
+    );
   }
 
   get(id: string): Promise<ManagedDirectory | undefined> {

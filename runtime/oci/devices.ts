@@ -3,6 +3,7 @@ import { posix } from "node:path";
 import type { DeviceRequest } from "../engine.ts";
 import { cannot, type RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
+import { compareTexts } from "../lib/text.ts";
 import { cdiChanges, isCdiName } from "./cdi.ts";
 import {
   ALL_DEVICES,
@@ -148,7 +149,7 @@ async function deviceFiles(
   const { isDirectory, mode } = await statDevice(source);
   if (!isDirectory) return [{ source, target, access, mode: mode ?? 0 }];
   const entries = await Array.fromAsync(Deno.readDir(source));
-  const inside = entries.sort((a, b) => a.name < b.name ? -1 : 1).map(({ name }) =>
+  const inside = entries.sort((a, b) => compareTexts(a.name, b.name)).map(({ name }) =>
     deviceFiles({ source: posix.join(source, name), target: posix.join(target, name), access })
   );
   return (await Promise.all(inside)).flat();

@@ -8,6 +8,7 @@ import { isDeepStrictEqual } from "node:util";
 import type { ContainerSpec } from "../engine.ts";
 import { directories, removeAll } from "../lib/files.ts";
 import { cannot } from "../lib/errors.ts";
+import { compareTexts } from "../lib/text.ts";
 import { AppArmor } from "./apparmor.ts";
 import { withinBoundingSet } from "./capabilities.ts";
 import { type BlockDevice, blockDeviceOf, type CgroupInfo, readCgroupInfo } from "./cgroup.ts";
@@ -281,7 +282,7 @@ async function disksOf(mounts: readonly SnapshotMount[]): Promise<BlockDevice[]>
  */
 function withMounts(mounts: readonly SpecMount[], own: readonly SpecMount[] = []): SpecMount[] {
   // The mount of a parent directory must come first.
-  const ordered = own.toSorted((a, b) => a.destination < b.destination ? -1 : 1);
+  const ordered = own.toSorted((a, b) => compareTexts(a.destination, b.destination));
   const targets = new Set(own.map(({ destination }) => destination));
   // If the container mounts the host's /dev or /sys, drop the default mounts below that path, because the
   // host's directory brings its own submounts.

@@ -7,6 +7,7 @@
 import { dirname, join } from "node:path";
 import { isWithin } from "../lib/paths.ts";
 import { concatBytes } from "../lib/streams.ts";
+import { compareTexts } from "../lib/text.ts";
 import { type ForeignFile, openWithoutLinks, PathError } from "./foreign_trees.ts";
 
 /** Maximum number of symbolic links in a path, as in Linux. */
@@ -131,7 +132,7 @@ class OpenedPath implements Disposable {
 
   /** Returns the entries of a directory, ordered by name. */
   entries(): Deno.DirEntry[] {
-    return Array.from(Deno.readDirSync(this.#ownPath)).sort((a, b) => a.name < b.name ? -1 : 1);
+    return Array.from(Deno.readDirSync(this.#ownPath)).sort((a, b) => compareTexts(a.name, b.name));
   }
 
   /** Examines an entry of a directory without following it. `linkname` is the target of a symbolic link. */

@@ -3,6 +3,7 @@
 import { X509Certificate } from "node:crypto";
 import type { Interceptor } from "@connectrpc/connect";
 import { formatHostPort, isLoopback } from "../../../runtime/lib/hosts.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import { normalizePem } from "../../../runtime/lib/text_files/credentials.ts";
 import { decodeText } from "../../../runtime/lib/text_files/decode.ts";
 import type { NodeSummary } from "../../cluster/core/reads.ts";
@@ -34,7 +35,7 @@ export function announceNodes(nodes: () => readonly NodeSummary[]): Interceptor 
 /** Lists this node, then the live nodes, then the others, which may be back when a client needs them. */
 function apiNodes(nodes: readonly NodeSummary[]): ApiNode[] {
   const rank = ({ isSelf, life }: NodeSummary): number => isSelf ? 0 : life === "live" ? 1 : 2;
-  const sorted = nodes.toSorted((a, b) => rank(a) - rank(b) || (a.name < b.name ? -1 : 1));
+  const sorted = nodes.toSorted((a, b) => rank(a) - rank(b) || compareTexts(a.name, b.name));
   return sorted.flatMap(({ name, member, header }) => {
     const [port, host, certificateName] = header?.tags[TAG.api]?.split(",") ?? [];
     if (port === undefined || member === undefined) return [];

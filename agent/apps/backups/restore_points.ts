@@ -16,6 +16,7 @@ import type { RunImage } from "../core/image_versions.ts";
 import type { AppInventory } from "../inventory/mod.ts";
 import type { DataImages } from "../versions/data_images.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 
 /** Advice for error messages about an unreachable node. */
 export const WAY_OUT = `bring it back, or if it is gone for good, ${adviseNodeLost()}`;
@@ -134,7 +135,7 @@ export class RestorePoints {
     }));
     const restorePoints = offsiteRestorePoints(used, backups).map(({ id, atMs, volumes }) => ({
       atMs,
-      volumes: volumes.toSorted((a, b) => a.name < b.name ? -1 : 1),
+      volumes: volumes.toSorted((a, b) => compareTexts(a.name, b.name)),
       missingIds: [],
       nodes: [],
       hasImages: volumes.some(({ hasImages }) => hasImages),

@@ -2,6 +2,7 @@
 
 import { create } from "@bufbuild/protobuf";
 import { type ReplicaNode, ReplicaNodeSchema, type Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import { nodeSuffix } from "../../../runtime/volumes/names.ts";
 import { brokenConstraint, type NodeAttributes, parseConstraints } from "../../cluster/state/constraints.ts";
 import { writtenDirectories } from "../../spec/directories.ts";
@@ -38,7 +39,9 @@ export function nodesFor(
   const taken = new Set(before.map(({ slot }) => slot));
   let slot = 0;
   for (
-    const { id, name } of open.filter((node) => !has(before, node)).sort((a, b) => a.name < b.name ? -1 : 1)
+    const { id, name } of open.filter((node) => !has(before, node)).sort((a, b) =>
+      compareTexts(a.name, b.name)
+    )
   ) {
     do slot++; while (taken.has(slot));
     nodes.push(create(ReplicaNodeSchema, { id, name, slot }));

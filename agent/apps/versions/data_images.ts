@@ -11,6 +11,7 @@ import type { DataHistory } from "./data_history.ts";
 import type { ImageVersionRecords } from "./image_version_records.ts";
 import { stopReason } from "./image_advice.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 
 export interface DataImagesOptions {
   store: Pick<AppStore, "record" | "releases">;
@@ -71,7 +72,7 @@ export class DataImages {
     // not running from that backup. Matching only the names of the stopped services would miss a service that
     // has been renamed since.
     const restored = stopped.length === 0 ? [] : noted!.filter(({ service }) => !images.has(service));
-    return [...images.values(), ...restored].sort((a, b) => a.service < b.service ? -1 : 1);
+    return [...images.values(), ...restored].sort((a, b) => compareTexts(a.service, b.service));
   }
 
   /**

@@ -1,4 +1,5 @@
 import type { Plan, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import { slotId, slotOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import { isNamedAfter } from "../../../runtime/volumes/names.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
@@ -116,7 +117,7 @@ export class AppVolumes {
         if (isOwn && !used.has(id)) used.set(id, { ...primary, plan });
       }
     }
-    return [...used.values()].sort((a, b) => a.name < b.name ? -1 : 1);
+    return [...used.values()].sort((a, b) => compareTexts(a.name, b.name));
   }
 
   #otherUser(application: string, volume: string): string | undefined {

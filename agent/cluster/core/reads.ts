@@ -1,4 +1,5 @@
 import type { NodeStateResponse, WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import type { CoreContext } from "./context.ts";
 import type { ClusterMember, StateVersion } from "./contract.ts";
 import { type Impairment, impairmentOf } from "./liveness/impairment.ts";
@@ -303,5 +304,5 @@ export class Reads {
 
 function compareAge(a: WorkloadState, b: WorkloadState): number {
   if (a.createdAtMs !== b.createdAtMs) return a.createdAtMs < b.createdAtMs ? -1 : 1;
-  return a.id < b.id ? -1 : 1;
+  return compareTexts(a.id, b.id);
 }

@@ -83,7 +83,7 @@ export class TombstoneWatch {
     const { nowMs, instances, selfId, table } = this.#context;
     const live = instances.forbidden(id);
     if (!live.some(({ nodeId }) => nodeId === selfId)) this.#endings.delete(id);
-    else if (!this.#endings.has(id)) this.#endings.set(id, nowMs + (buried.isOwn ? END_AGAIN_MS : 0));
+    else this.#endings.getOrInsert(id, nowMs + (buried.isOwn ? END_AGAIN_MS : 0));
     const isElsewhere = live.some(({ nodeId }) => table.get(nodeId)?.kind === "hypercore");
     const isStated = buried.isOwn &&
       Number(buried.tombstone.stoppedAtMs) + TOMBSTONE_MS > this.#context.wallMs;

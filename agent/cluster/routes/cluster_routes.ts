@@ -161,7 +161,7 @@ export class ClusterRoutes {
       targets.flatMap((target) => {
         if (target.kind === "local") return [];
         const { nodeId } = target;
-        if (!this.#usedEndpoints.has(nodeId)) this.#usedEndpoints.set(nodeId, this.#endpointOf(nodeId));
+        this.#usedEndpoints.getOrInsertComputed(nodeId, () => this.#endpointOf(nodeId));
         return this.#upstream(nodeId, hostPort) ?? [];
       });
     const elsewhere = new Map<string, Upstream[]>();

@@ -1,6 +1,7 @@
 import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { ClusterMember, StoredRequests } from "../../cluster/core/contract.ts";
@@ -197,7 +198,7 @@ export class Revocation {
       );
     }
     return Array.from(remedies, ([subject, remedy]) => ({ subject, remedy })).sort((a, b) =>
-      a.subject < b.subject ? -1 : 1
+      compareTexts(a.subject, b.subject)
     );
   }
 }

@@ -1,5 +1,6 @@
 import type { Unconfirmed } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { SignedRecord, StoredRecord } from "../../cluster/records/core/record.ts";
@@ -116,7 +117,7 @@ export class UnconfirmedRecords {
     );
     for (const { nodeId, item } of found.values()) item.node = names.get(nodeId) ?? nodeId;
     return [...found.values()].sort(({ item: a }, { item: b }) =>
-      Number(b.suspended) - Number(a.suspended) || (a.subject < b.subject ? -1 : 1)
+      Number(b.suspended) - Number(a.suspended) || compareTexts(a.subject, b.subject)
     );
   }
 }

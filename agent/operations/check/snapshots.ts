@@ -293,7 +293,7 @@ export class Snapshots {
       if (replica !== undefined && (nodeId === undefined || (names.size > 0 && state.requestIsCut))) {
         for (const name of ofSlots.get(replica.slotId) ?? []) names.add(name);
       }
-      if (!isLoaded.has(imageRef)) isLoaded.set(imageRef, imageRecords.get(imageRef) !== undefined);
+      isLoaded.getOrInsertComputed(imageRef, () => imageRecords.get(imageRef) !== undefined);
       const own = [...names].flatMap((name) => {
         const named = byName.get(name) ?? [];
         return named.find(({ register }) => register.holder === nodeId) ?? named.slice(0, 1);

@@ -83,7 +83,7 @@ function allNodes(others: readonly string[], { core, enrolled }: Options): Node[
   const named = others.map((id) => ({ id, name: core.nodeName(id) ?? id }));
   const absent = { life: "failed", kind: "hypercore", header: undefined } as const;
   for (const { id, name } of [...enrolled.everyone, ...named]) {
-    if (!nodes.has(id)) nodes.set(id, { id, name, ...absent });
+    nodes.getOrInsert(id, { id, name, ...absent });
   }
   return [...nodes.values()].filter(({ id }) => others.includes(id) || !enrolled.isDenied(id));
 }

@@ -140,7 +140,7 @@ export class NodeRemoval {
       yield [names.get(id) ?? id, step, node, detail].filter(Boolean).join("  ");
     }
     const left = having("active", "stopped", "suspended", "job").filter(({ phase }) => phase !== "stopping");
-    for (const each of left) if (!failures.has(each.id)) failures.set(each.id, `${nameOf(each)} is left`);
+    for (const each of left) failures.getOrInsert(each.id, `${nameOf(each)} is left`);
     if (failures.size > 0) throw this.#refusal([...failures.values()].join("; "));
     this.#checkWanted();
     for (const each of having("global", "ended")) {

@@ -1,3 +1,4 @@
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import type { NetworkMember } from "./member.ts";
 import { AddressBook, type BookOptions, type Slot } from "./address_book.ts";
 import { SEARCH_DOMAIN, workloadNames } from "../dns/message.ts";
@@ -36,7 +37,9 @@ export class Zone {
   /** Builds the DNS zone from `members`, the workloads of all private networks that the zone covers. */
   constructor(members: ReadonlySet<NetworkMember>, book?: BookOptions) {
     this.#members = members;
-    const oldestFirst = [...members].sort((a, b) => a.createdAtMs - b.createdAtMs || (a.id < b.id ? -1 : 1));
+    const oldestFirst = [...members].sort((a, b) =>
+      a.createdAtMs - b.createdAtMs || compareTexts(a.id, b.id)
+    );
     const applications = new Set(oldestFirst.map(({ application }) => application));
     this.book = new AddressBook(oldestFirst.flatMap(slotsOf), book);
     this.#byOwner = Map.groupBy(oldestFirst, ({ owner }) => owner);

@@ -4,6 +4,7 @@ import {
   ScheduleRecordSchema,
   ScheduleRunRecordSchema,
 } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import { NO_VERSION, type Records } from "../../cluster/records/records.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import { CronTimes } from "./cron_times.ts";
@@ -61,7 +62,7 @@ export class ScheduleRecords {
   /** Returns all schedules, oldest first. */
   list(): Schedule[] {
     return this.#records.list(PREFIX).flatMap((record) => this.#decode(record) ?? [])
-      .sort((a, b) => a.createdAtMs - b.createdAtMs || (a.id < b.id ? -1 : 1));
+      .sort((a, b) => a.createdAtMs - b.createdAtMs || compareTexts(a.id, b.id));
   }
 
   /** Returns a schedule by id or name. */

@@ -4,6 +4,7 @@ import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { bareReason, reasonOf } from "../../../runtime/lib/errors.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { repeat } from "../../../runtime/lib/repeat.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import { exclusionOf } from "../../cluster/state/constraints.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { conditionsOf } from "../../cluster/core/liveness/conditions.ts";
@@ -160,7 +161,7 @@ export class FailedStarts implements AsyncDisposable {
     const { groups, nodeId } = this.#options;
     const volumes = groups.ofWorkload(requestedVolumes(request), request.replica);
     const areHeld = volumes.every((each) => each.holder === nodeId && isMirrored(each));
-    return areHeld ? volumes.sort((a, b) => a.name < b.name ? -1 : 1) : [];
+    return areHeld ? volumes.sort((a, b) => compareTexts(a.name, b.name)) : [];
   }
 
   #isDue(volumes: readonly Register[], { request, count, takeover, atMs }: StartFailure): boolean {

@@ -17,6 +17,7 @@ import { type Exclusion, exclusionOf, type NodeAttributes } from "../../cluster/
 import { isForeign } from "../../cluster/core/tags.ts";
 import { tieText } from "../../spec/home/home_text.ts";
 import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 
 /** Properties of a placement candidate, as known by gossip. */
 export interface PlacementCandidate extends NodeAttributes {
@@ -373,7 +374,7 @@ export class OfferRanking {
     }
     if (candidates.length === 0) return refusal("there is no node");
     const byReason = new Map<string, string[]>();
-    for (const { id, name } of candidates.toSorted((a, b) => a.name < b.name ? -1 : 1)) {
+    for (const { id, name } of candidates.toSorted((a, b) => compareTexts(a.name, b.name))) {
       const isSilent = this.#asked.has(id) && !this.#offers.has(id);
       const reason = this.#refusals.get(id) ?? (isSilent ? "did not respond" : "was not asked");
       byReason.set(reason, [...byReason.get(reason) ?? [], name]);

@@ -1,5 +1,6 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { exclusionOf } from "../../cluster/state/constraints.ts";
@@ -165,7 +166,7 @@ export function possiblePrimaries(
 ): NodeSummary[] {
   return inSyncWith(nodes, volumes)
     .filter((node) => node.life === "live" && conditionsOf(node).length === 0 && mayRun(node, requests))
-    .sort((a, b) => a.id < b.id ? -1 : 1);
+    .sort((a, b) => compareTexts(a.id, b.id));
 }
 
 /** Returns false if a cordon, a constraint or a named node excludes these workloads from a node. */

@@ -5,6 +5,7 @@ import { AbortScope, allDone, sleep, untilAborted } from "../../../runtime/lib/a
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
 import {
   type Change,
@@ -205,7 +206,7 @@ export class Registers {
     if (changes.length === 0) return;
     if (changes.length === 1) return void await this.change(changes[0].known, changes[0].update);
     const ordered = changes.map(({ known: { id }, update }) => ({ id, update })).sort((a, b) =>
-      a.id < b.id ? -1 : 1
+      compareTexts(a.id, b.id)
     );
     const known = changes.map((each) => each.known);
     for (let attempt = 1; attempt <= MAX_TRANSACTION_ATTEMPTS; attempt++) {

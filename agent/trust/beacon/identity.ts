@@ -1,6 +1,5 @@
 import { Buffer } from "node:buffer";
 import {
-  createHash,
   createPrivateKey,
   createPublicKey,
   generateKeyPairSync,
@@ -8,6 +7,7 @@ import {
   sign as signBytes,
   verify as verifyBytes,
 } from "node:crypto";
+import { sha256 } from "../../../runtime/lib/digests.ts";
 import { canonicalBytes, canonicalJson, type CanonicalValue } from "../../../runtime/lib/json.ts";
 
 /** Length of an Ed25519 public key (RFC 8032), in bytes. */
@@ -54,7 +54,7 @@ export interface IdentityClaim {
  * 9562).
  */
 export function nodeIdOf(publicKey: Uint8Array): string {
-  const bytes = createHash("sha256").update(publicKey).digest().subarray(0, 16);
+  const bytes = sha256(publicKey).subarray(0, 16);
   bytes[6] = 0x80 | (bytes[6] & 0x0f);
   bytes[8] = 0x80 | (bytes[8] & 0x3f);
   return bytes.toHex().replace(/^(.{8})(.{4})(.{4})(.{4})(.{12})$/, "$1-$2-$3-$4-$5");

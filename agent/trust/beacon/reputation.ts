@@ -1,3 +1,5 @@
+import { compareTexts } from "../../../runtime/lib/text.ts";
+
 /** Observed event that improves or worsens the reputation of another node. */
 export type ReputationEvent = keyof typeof EVENT_WEIGHTS;
 
@@ -201,7 +203,7 @@ export class Reputation {
       if (weight < MIN_SHARED_WEIGHT) continue;
       all.push({ nodeId, score: Math.round(1_000 * good / (good + bad)), weight });
     }
-    all.sort((a, b) => coarse(a) - coarse(b) || b.weight - a.weight || (a.nodeId < b.nodeId ? -1 : 1));
+    all.sort((a, b) => coarse(a) - coarse(b) || b.weight - a.weight || compareTexts(a.nodeId, b.nodeId));
     return all.slice(0, MAX_SHARED_OBSERVATIONS);
   }
 

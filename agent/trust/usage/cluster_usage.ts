@@ -8,6 +8,7 @@ import type {
 } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
 import { nextTurn } from "../../../runtime/lib/async.ts";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import { askNodes, type KnownNode } from "../../rpc/ask_nodes.ts";
 import type { Scope } from "../../rpc/scope.ts";
 import { isNewer } from "./copies.ts";
@@ -152,7 +153,7 @@ export class ClusterUsage {
         problem: (problems.get(node.id) ?? absence) || undefined,
       };
     });
-    return { sources: [...sources.values()], nodes: nodes.sort((a, b) => a.name < b.name ? -1 : 1) };
+    return { sources: [...sources.values()], nodes: nodes.sort((a, b) => compareTexts(a.name, b.name)) };
   }
 }
 

@@ -6,6 +6,7 @@ import { canonicalJson } from "../../../runtime/lib/json.ts";
 import { JsonFile } from "../../../runtime/lib/json_file.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { identityFields } from "../proof/export.ts";
 import type { ProofLogs } from "../proof/log.ts";
@@ -211,7 +212,7 @@ export class Meter {
     const oldestMs = Math.max(this.#ledger.openFromMs, startOf(writtenMs - RETENTION_MS, DAY_MS));
     for (let dayMs = oldestMs; dayMs <= writtenMs; dayMs += DAY_MS) {
       const records: { name: string; line: string }[] = [];
-      for (const body of this.#ledger.bodiesOf(dayMs).sort((a, b) => a.name < b.name ? -1 : 1)) {
+      for (const body of this.#ledger.bodiesOf(dayMs).sort((a, b) => compareTexts(a.name, b.name))) {
         const key = JSON.stringify(body);
         signed.set(key, known?.get(key) ?? signUsage(body, identity));
         records.push({ name: body.name, line: signed.get(key)! });

@@ -1,4 +1,5 @@
 import { BeaconService, type BeaconView } from "../../../proto/gen/hypercore/v1/beacon_pb.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import { connectApi } from "../../client/mod.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -24,7 +25,7 @@ export async function beacon(options: ClientOptions & { json?: true }, io: Io): 
   const api = connectApi(options, io);
   const { beacons, registry, registryReason } = await api.client(BeaconService).list({})
     .catch(api.failure("Cannot list beacons"));
-  beacons.sort((a, b) => a.nodeName < b.nodeName ? -1 : 1);
+  beacons.sort((a, b) => compareTexts(a.nodeName, b.nodeName));
   if (options.json) {
     const shown = {
       registry,

@@ -3,6 +3,7 @@ import type { Member } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import type { DownNode } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import type { Volume } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { OLDEST_FORMATS } from "../../../runtime/lib/formats.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import { printable } from "../../output/mod.ts";
 
 /** The cluster as one node sees it. */
@@ -33,7 +34,7 @@ export interface Blocker {
  */
 export function liveNodes(members: readonly Member[]): Member[] {
   return members.filter((member) => member.status === "alive" && !isForeign(member))
-    .sort((a, b) => a.name < b.name ? -1 : 1);
+    .sort((a, b) => compareTexts(a.name, b.name));
 }
 
 /**

@@ -1,4 +1,5 @@
 import { isOneOf } from "../../../runtime/lib/one_of.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import { rangeText } from "../../../agent/spec/ports.ts";
 import { listedName, replicaName } from "../../../agent/spec/replica_name.ts";
 import { hasReason } from "../../../agent/spec/state_reasons.ts";
@@ -94,7 +95,7 @@ async function printForCompose(
   const rows = workloads.map((workload) => {
     const { application, service = "" } = workload.sourceRequest?.replica ?? {};
     return composeJson(workload, application === project?.name && project?.keys?.get(service) || service);
-  }).sort((a, b) => a.Name < b.Name ? -1 : 1);
+  }).sort((a, b) => compareTexts(a.Name, b.Name));
   await io.out(
     options.services
       ? formatLines([...new Set(rows.flatMap(({ Service }) => Service || []))])

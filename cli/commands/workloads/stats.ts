@@ -3,6 +3,7 @@ import {
   StatsService,
   type WorkloadStats,
 } from "../../../proto/gen/hypercore/v1/stats_pb.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { expandNames } from "../../client/names.ts";
 import { CommandError, exitCode } from "../../exit.ts";
@@ -101,7 +102,7 @@ function compare(before: ReadStatsResponse, now: ReadStatsResponse): Measured[] 
       diskWrittenBytes: Number(each.diskWrittenBytes),
       pids: each.pids,
     }))
-    .sort((a, b) => b.cpuPercent - a.cpuPercent || b.memoryBytes - a.memoryBytes || (a.id < b.id ? -1 : 1));
+    .sort((a, b) => b.cpuPercent - a.cpuPercent || b.memoryBytes - a.memoryBytes || compareTexts(a.id, b.id));
 }
 
 function cpuPercent(before: WorkloadStats | undefined, now: WorkloadStats): number {

@@ -217,7 +217,7 @@ class TreeBuilder {
       }
     }
     for (const [name, value] of merged.flatMap((each) => [...each.entries])) {
-      if (!entries.has(name)) entries.set(name, value);
+      entries.getOrInsert(name, value);
     }
     return { kind: "mapping", entries, ...origin };
   }

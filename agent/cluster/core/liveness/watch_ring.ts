@@ -1,3 +1,4 @@
+import { compareTexts } from "../../../../runtime/lib/text.ts";
 import { WATCHERS } from "../limits.ts";
 import type { NodeView, StateTable } from "../state_table.ts";
 
@@ -48,7 +49,7 @@ export class WatchRing {
 
   #sort(): NodeView[] {
     const ring = this.#table.nodes.values().filter(({ kind }) => kind === "hypercore").toArray();
-    ring.sort((a, b) => a.id < b.id ? -1 : 1);
+    ring.sort((a, b) => compareTexts(a.id, b.id));
     const next = Math.max(0, ring.findIndex(({ id }) => id > this.#selfId));
     return [...ring.slice(next), ...ring.slice(0, next)];
   }

@@ -1,3 +1,4 @@
+import { compareTexts } from "../../../../runtime/lib/text.ts";
 import { kindOf } from "./kinds.ts";
 
 /** The entries whose keys have the same first segment, such as "secret". */
@@ -37,7 +38,7 @@ export class PrefixIndex<T extends { key: string }> {
     }
     const group = this.#kinds.get(kindOf(prefix));
     if (group === undefined) return [];
-    const sorted = group.sorted ??= [...group.entries.values()].sort((a, b) => a.key < b.key ? -1 : 1);
+    const sorted = group.sorted ??= [...group.entries.values()].sort((a, b) => compareTexts(a.key, b.key));
     return sorted.slice(positionOf(prefix, sorted), positionOf(`${prefix}\uffff`, sorted));
   }
 }

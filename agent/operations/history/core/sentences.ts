@@ -4,6 +4,7 @@ import {
   type StoredIncident,
   Visibility,
 } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
+import { compareTexts } from "../../../../runtime/lib/text.ts";
 import { OOM_REASONS } from "../../../spec/resources.ts";
 import { quotedNames, someOf, withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
 import { isAboutNode, isHarmless, type Outcome, topicOf } from "./observation.ts";
@@ -66,7 +67,7 @@ interface Context {
 }
 
 function describe(unordered: readonly StoredIncident[], { stored, nowMs }: Context): Incident {
-  const parts = unordered.toSorted((a, b) => a.service < b.service ? -1 : 1);
+  const parts = unordered.toSorted((a, b) => compareTexts(a.service, b.service));
   const [first] = unordered;
   const isOver = parts.every(({ endedAtMs }) => endedAtMs > 0);
   const isUpdate = first.kind === "failed-update";

@@ -124,7 +124,7 @@ export class IncidentTracker {
       const reason = withoutSecrets(rollout.problem);
       const { isPartlyKept = false } = rollout;
       for (const each of update()) {
-        if (!open.has(topicOf(each))) open.set(topicOf(each), { ...each, reason, isPartlyKept });
+        open.getOrInsert(topicOf(each), { ...each, reason, isPartlyKept });
       }
     }
     if (services.length === 0 && rollout === undefined) this.#subjects.delete(subject);

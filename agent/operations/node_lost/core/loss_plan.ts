@@ -1,4 +1,5 @@
 import { cannot, type RuntimeError } from "../../../../runtime/lib/errors.ts";
+import { compareTexts } from "../../../../runtime/lib/text.ts";
 import { isAnonymous } from "../../../../runtime/volumes/generated_names.ts";
 import { isNameWithTime } from "../../../../runtime/volumes/names.ts";
 import { commonTimes } from "../../../storage/backups/catalog.ts";
@@ -303,7 +304,7 @@ function chooseMirrors(
   return new Map(volumes.flatMap((volume) => {
     const { register } = volume;
     const [best] = liveMirrors(snapshot, register).sort((a, b) =>
-      count(b) - count(a) || a.nodeId.localeCompare(b.nodeId)
+      count(b) - count(a) || compareTexts(a.nodeId, b.nodeId)
     );
     if (best !== undefined) return [[volume, best]];
     const away = mirrorsInSync(register).map(({ nodeId }) => nodeId)

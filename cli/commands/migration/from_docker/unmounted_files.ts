@@ -7,6 +7,7 @@ import { posix } from "node:path";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../../runtime/lib/locks.ts";
+import { compareTexts } from "../../../../runtime/lib/text.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import type { DockerContainer, DockerEngine, FileChange } from "../../apps/docker_engine/engine.ts";
 import { nameOf } from "../../apps/docker_engine/project.ts";
@@ -97,6 +98,6 @@ function writtenPaths(changes: readonly FileChange[], { Mounts, HostConfig }: Do
     kind !== "deleted" && !parents.has(path) && isData(path)
   );
   return Array.from(new Set(written.map(({ path }) => outermost(path))))
-    .sort((a, b) => Number(added.has(b)) - Number(added.has(a)) || (a < b ? -1 : 1))
+    .sort((a, b) => Number(added.has(b)) - Number(added.has(a)) || compareTexts(a, b))
     .map((path) => parents.has(path) ? `${path}/` : path);
 }

@@ -71,7 +71,7 @@ export function mentionsIn(settings: readonly Setting[], hosts: readonly string[
   const found = new Map<string, { place: string; host: string; port?: string }>();
   for (const { place, text } of settings) {
     for (const [whole, host, port] of text.matchAll(pattern)) {
-      if (!found.has(whole)) found.set(whole, { place, host, port });
+      found.getOrInsert(whole, { place, host, port });
     }
   }
   if (found.size === 0) return [];
