@@ -11,7 +11,7 @@ import type { NodeContext } from "../subsystem.ts";
 import type { WorkloadApps } from "../workloads/context.ts";
 import { newId } from "../workloads/mod.ts";
 import { Adoption } from "./changes/adoption.ts";
-import { Restarts } from "./lifecycle/restarts.ts";
+import { Restarts, type RestartsOptions } from "./lifecycle/restarts.ts";
 import { ServiceJobs } from "./lifecycle/service_jobs.ts";
 import type { BackupParts } from "./open_backups.ts";
 import type { ControllerParts } from "./open_controller.ts";
@@ -21,7 +21,7 @@ import { inspectOwnFile } from "./origins/seeded_files.ts";
 import { previewApi } from "./previews/mod.ts";
 import { appApi } from "./service/access.ts";
 import { appService } from "./service/app_service.ts";
-import { currentFiles } from "./stored_copies/current_files.ts";
+import { currentFiles, storeBeforeStart } from "./stored_copies/current_files.ts";
 import { StoredCopies } from "./stored_copies/stored_copies.ts";
 
 /** The services through which clients and other nodes reach applications. */
@@ -47,8 +47,13 @@ export function openService(
   const sources = { nodeId, store, locks: appLocks, garbage, core, manager };
   const sourceDisks = new SourceDisks(config.dataDir);
   const storedCopies = new StoredCopies({ ...sources, nodeName, sourceDisks, log });
+  const copies = { store, core, network, recordSync, storedCopies };
+  const edits: Pick<RestartsOptions, "storeBeforeStart"> = {
+    storeBeforeStart: (start) => storeBeforeStart(start, copies),
+  };
   const restarts = new Restarts({
     ...rollouts,
+    ...edits,
     storedCopies,
     changes,
     replicaStops,
@@ -58,6 +63,7 @@ export function openService(
     volumeRecords,
   });
   const service = appService({
+    ...edits,
     store,
     changes,
     adoption: new Adoption({
@@ -140,7 +146,7 @@ export function openService(
   });
   return {
     storedCopies,
-    currentFiles: (workload) => currentFiles(workload, { store, core, network, recordSync, storedCopies }),
+    currentFiles: (workload) => currentFiles(workload, copies),
     service,
     clientApis: [api, previews],
     peerApis: [

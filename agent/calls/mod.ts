@@ -302,7 +302,7 @@ function workloadApi(methods: ServiceImpl<typeof WorkloadService>): ClientApi {
       rules(InspectRequestSchema, { id: ownWorkload }),
       rules(RestartRequestSchema, { id: ownWorkload, graceMs: "free" }),
       rules(SuspendRequestSchema, { id: ownWorkload, graceMs: "free" }),
-      rules(ResumeRequestSchema, { id: ownWorkload }),
+      rules(ResumeRequestSchema, { id: ownWorkload, appliesEdits: "free" }),
       rules(ExtendRequestSchema, { id: ownWorkload, ttlSeconds: "free" }),
       rules(ForwardPortRequestSchema, { start: "nested", data: "free" }),
       rules(ForwardPortStartSchema, { id: ownWorkload, port: "free" }),

@@ -82,8 +82,8 @@ export class WorkloadApi {
         await this.#options.manager.suspend(id, { graceMs });
         return {};
       },
-      resume: async ({ id }) => {
-        await this.#options.manager.resume(id);
+      resume: async ({ id, appliesEdits }) => {
+        await this.#options.manager.resume(id, { appliesEdits });
         return {};
       },
       extend: async ({ id, ttlSeconds }) => ({
@@ -357,8 +357,9 @@ export function clusterWorkloads(
     resume(request, context) {
       rejectSchedule("start", request.id);
       const { id, nodeId } = view.locate(request.id);
-      if (nodeId === undefined) return local.resume({ ...request, id }, context);
-      return remote(nodeId).resume({ ...request, id }, forwarded(context));
+      const located = { ...request, id, appliesEdits: true };
+      if (nodeId === undefined) return local.resume(located, context);
+      return remote(nodeId).resume(located, forwarded(context));
     },
     async extend(request, context) {
       const { id, nodeId } = view.locate(request.id);

@@ -424,10 +424,10 @@ export class WorkloadManager implements AsyncDisposable {
    * Starts a stopped workload. Does nothing if it is already starting, running or sleeping. Throws the same
    * errors as {@linkcode restart}.
    */
-  async resume(idOrName: string): Promise<void> {
+  async resume(idOrName: string, { appliesEdits }: { appliesEdits?: boolean } = {}): Promise<void> {
     const workload = this.get(idOrName);
     if (!isOneOf(workload.phase, ["starting", "running", "sleeping"])) {
-      await restartWorkload(this.#context, workload);
+      await restartWorkload(this.#context, workload, { appliesEdits });
     }
   }
 

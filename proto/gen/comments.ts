@@ -988,6 +988,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.VirtualMachine.kernel": "Release of the guest's kernel.",
   "hypercore.v1.RestartRequest.grace_ms": "Time between stop signal and SIGKILL; by default, the workload's own setting.",
   "hypercore.v1.SuspendRequest.grace_ms": "Time between the stop signal and SIGKILL; by default, the workload's own setting.",
+  "hypercore.v1.ResumeRequest.applies_edits": "Between members: whether a replica first gets the edits of its mounted files. It always does for a client.",
   "hypercore.v1.ExtendRequest.ttl_seconds": "New time to live, in seconds from now; by default the ttl_seconds of the spawn request.",
   "hypercore.v1.ExtendResponse.expires_at_ms": "When the workload will be removed, in milliseconds since the epoch.",
   "hypercore.v1.StreamLogsRequest.tail": "Number of last lines to return before following; absent for the whole log.",

@@ -163,7 +163,7 @@ Deno.test("an edit of a path that root's deploy does not copy is neither stored 
   );
 });
 
-Deno.test("restart applies an edited file to all replicas", async ({ step }) => {
+Deno.test("restart and start apply an edited file to all replicas", async ({ step }) => {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(
     await Deno.realPath(await Deno.makeTempDir()),
@@ -174,9 +174,15 @@ Deno.test("restart applies an edited file to all replicas", async ({ step }) => 
   );
   /** The copy that each restarted container has got, after the name of its node. */
   const given: string[] = [];
+  /** The copy that each new container has got. */
+  const created: string[] = [];
   for (const { name, engine } of nodes) {
     engine.onExec = withoutShell();
-    const restart = engine.restart.bind(engine);
+    const [create, restart] = [engine.create.bind(engine), engine.restart.bind(engine)];
+    engine.create = (container, options) => {
+      created.push(...container.files?.map(({ data }) => new TextDecoder().decode(data)) ?? []);
+      return create(container, options);
+    };
     engine.restart = (id, options) => {
       given.push(`${name} ${new TextDecoder().decode(options!.files![0].data)}`);
       return restart(id, options);
@@ -198,7 +204,7 @@ Deno.test("restart applies an edited file to all replicas", async ({ step }) => 
   const single = { image: "web:1", healthcheck: { test: ["CMD", "true"] }, volumes: ["./users:/users:ro"] };
   const services = {
     single,
-    pool: { ...single, deploy: { replicas: 2 } },
+    pool: { ...single, restart: "on-failure", deploy: { replicas: 2 } },
     guard: { ...single, deploy: { mode: "global" } },
   };
   Deno.writeTextFileSync(`${dir}/shop/compose.yaml`, JSON.stringify({ services }));
@@ -219,6 +225,33 @@ Deno.test("restart applies an edited file to all replicas", async ({ step }) => 
     write("cyd");
     await cli("restart shop/single.1");
     assert.deepEqual(given.splice(0), ["n2 bob", "n2 cyd"]);
+  });
+
+  await step("after a stop, of a service and of one replica", async () => {
+    for (const target of ["pool", "shop/single.1"]) {
+      await cli(`stop ${target}`);
+      write(`dan of ${target}`);
+      await cli(`start ${target}`);
+    }
+    assert.deepEqual(given.splice(0).sort(), ["n1 dan of pool", "n2 dan of pool", "n2 dan of shop/single.1"]);
+  });
+
+  await step("and to the new containers of replicas that have exited", async () => {
+    const { core } = nodes[0].running.cluster;
+    const pool = () =>
+      core.replicas("shop").filter(({ workload }) =>
+        workload.sourceRequest!.replica!.service === "pool" && workload.status === "running"
+      );
+    for (const verb of ["start", "restart"]) {
+      for (const { nodeName, workload } of pool()) {
+        nodes.find(({ name }) => name === nodeName)!.engine.exit(workload.id, 0);
+      }
+      await until("both have exited", () => pool().length === 0);
+      write(`eve of ${verb}`);
+      created.length = 0;
+      await cli(`${verb} pool`);
+      assert.deepEqual(created, [`eve of ${verb}`, `eve of ${verb}`]);
+    }
   });
 
   await step("or fails before it stops anything, if the file has outgrown its copy", async () => {

@@ -24,6 +24,8 @@ export interface ReplicaStopsOptions
 
 type Verb = "suspend" | "resume" | "restart";
 type Call = OnBehalf & { signal: AbortSignal };
+/** `appliesEdits` gives a resumed replica the edits of its mounted files, which needs the application's lock. */
+type Control<V extends Verb> = Call & { verb: V; graceMs?: number; appliesEdits?: boolean };
 
 /**
  * Stops and starts the replicas of services in place, without creating a new revision. See
@@ -124,7 +126,9 @@ export class ReplicaStops {
         if (!await this.#awaitDependency(name, { ...call, revision, dependency })) return;
       }
       yield* await Promise.all(
-        due.flatMap(stoppedOf).map((instance) => this.#switch(instance, { ...call, verb: "resume" })),
+        due.flatMap(stoppedOf).map((instance) =>
+          this.#switch(instance, { ...call, verb: "resume", appliesEdits: true })
+        ),
       );
     }
   }
@@ -171,14 +175,14 @@ export class ReplicaStops {
    */
   async control(
     instance: ListedInstance,
-    { verb, graceMs, by, signal }: Call & { verb: Verb; graceMs?: number },
+    { verb, graceMs, appliesEdits, by, signal }: Control<Verb>,
   ): Promise<void> {
     const { manager, network, states } = this.#options;
     const { isSelf, nodeId, workload: { id } } = instance;
-    if (isSelf) await manager[verb](id, { graceMs });
+    const request = { id, graceMs, appliesEdits };
+    if (isSelf) await manager[verb](id, request);
     else {
       const options = { signal, timeoutMs: NO_TIMEOUT, headers: onBehalfOf(by) };
-      const request = { id, graceMs };
       await network.client(WorkloadService, nodeId)[verb](request, options);
       await states.catchUp(nodeId);
     }
@@ -186,7 +190,7 @@ export class ReplicaStops {
 
   async #switch(
     instance: ListedInstance,
-    call: Call & { verb: "suspend" | "resume"; graceMs?: number },
+    call: Control<"suspend" | "resume">,
   ): Promise<RolloutMessage> {
     await this.control(instance, call);
     const { service, slot } = replicaOf(instance);

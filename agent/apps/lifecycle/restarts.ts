@@ -5,7 +5,6 @@ import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
 import { setsLockKey } from "../../scheduling/moves/set_moves.ts";
 import { type Locks, waitForLock } from "../../cluster/state/locks.ts";
-import { sourcesOfCopies } from "../../spec/home/home_paths.ts";
 import { checkHostRole } from "../../spec/host/host_privileges.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
@@ -15,7 +14,7 @@ import type { ChangeOptions } from "../changes/types.ts";
 import { findService } from "../changes/current.ts";
 import type { AppLocks } from "../store/app_locks.ts";
 import type { DataImages } from "../versions/data_images.ts";
-import { appliesEdits } from "../stored_copies/current_files.ts";
+import { unseenEdits } from "../stored_copies/current_files.ts";
 import type { StoredCopies } from "../stored_copies/stored_copies.ts";
 import { notFound, notReceived } from "../validation/check_application.ts";
 import { requireCurrentVolumes } from "../managed_directories/app_directories.ts";
@@ -40,6 +39,7 @@ export interface RestartsOptions extends RolloutSources {
   replicaStops: Pick<ReplicaStops, "control">;
   dataImages: Pick<DataImages, "requireNamed">;
   storedCopies: Pick<StoredCopies, "update">;
+  storeBeforeStart(start: { application: string; services: readonly string[] }): Promise<string[]>;
   locks: Pick<Locks, "take">;
   appLocks: Pick<AppLocks, "take">;
   volumeRecords: Pick<VolumeRecords, "declaredBy" | "holders">;
@@ -117,18 +117,11 @@ export class Restarts {
   /** Returns a warning for each path whose edits a restarted replica cannot have got. Users often restart to apply an edit. */
   #unseenEdits(releases: readonly ServiceRelease[], run: Run): string[] {
     const { instances } = this.#observe(run);
-    const able = this.#options.core.nodes().filter(appliesEdits).map(({ name }) => name);
     return releases.flatMap(({ service, replicaIds }) => {
-      const nodes = replicaIds.filter((id) => run.generations.has(id)).flatMap((id) =>
+      const nodeNames = replicaIds.filter((id) => run.generations.has(id)).flatMap((id) =>
         instances.get(id)?.nodeName ?? []
       );
-      return sourcesOfCopies(service).flatMap(({ source, target, home }) => {
-        const unable = [home, ...nodes].find((name) => !able.includes(name));
-        const isSmall = service.template.files.some((file) => file.target === target);
-        if (nodes.length === 0 || (isSmall && unable === undefined)) return [];
-        const reason = isSmall ? `${unable} is unreachable or runs an earlier release` : "the path is large";
-        return `"${service.name}" has kept its copy of ${source}, because ${reason}; to apply edits, run "hypercore up" on ${home}`;
-      });
+      return unseenEdits(service, { core: this.#options.core, nodeNames });
     });
   }
 
@@ -193,9 +186,10 @@ export class Restarts {
     const { application, by, client, signal } = run;
     // Do nothing if none of these replicas belongs to the serving revision any more. Another command may have
     // replaced them in the meantime.
-    if (!this.#serving(run).some(({ replicaIds }) => replicaIds.some((id) => ids.includes(id)))) {
-      return undefined;
-    }
+    const services = this.#serving(run).filter(({ replicaIds }) => replicaIds.some((id) => ids.includes(id)))
+      .map(({ service }) => service.name);
+    if (services.length === 0) return undefined;
+    await this.#options.storeBeforeStart({ application, services });
     const change = await changes.rerun(application, ids, { by, client, signal });
     for await (
       const { event } of followRollout(application, change, { sources: this.#options, signal })

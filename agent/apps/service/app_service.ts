@@ -35,7 +35,7 @@ import type { ImageUpdates } from "../versions/image_updates.ts";
 import type { AppInventory } from "../inventory/mod.ts";
 import type { LeftVolumes } from "../home_node/left_volumes.ts";
 import type { OriginCopies } from "../origins/origin_copies.ts";
-import type { Restarts } from "../lifecycle/restarts.ts";
+import type { Restarts, RestartsOptions } from "../lifecycle/restarts.ts";
 import {
   type Following,
   followRemoval,
@@ -49,7 +49,7 @@ import { changeGrants, type GrantsContext } from "../changes/app_grants.ts";
 import type { AppStore } from "../store/app_store.ts";
 import { translatedRoutes } from "../changes/translated_routes.ts";
 
-export interface AppServiceOptions {
+export interface AppServiceOptions extends Pick<RestartsOptions, "storeBeforeStart"> {
   changes: Pick<
     AppChanges,
     | "deploy"
@@ -262,11 +262,13 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     stop: ({ application, services, graceMs }, context) =>
       replicaStops.stop(application, { ...optionsOf(context), services, graceMs }),
     async *start({ application, services, reruns, areDependencies }, context) {
+      const warnings = await options.storeBeforeStart({ application, services });
       const change = await changes.revive(application, services, {
         ...optionsOf(context),
         reruns,
         areDependencies,
       });
+      change.plan.warnings.push(...warnings);
       yield* follow(application, change, context, { named: services });
     },
     run({ application, temporary, detached, acceptsLaterData, trustsLoadedImages }, context) {

@@ -4,7 +4,7 @@ import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cl
 import { ServiceReleaseSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import type { Workload } from "../../workloads/workload.ts";
-import { currentFiles, type CurrentFilesOptions } from "./current_files.ts";
+import { currentFiles, type CurrentFilesOptions, storeBeforeStart } from "./current_files.ts";
 
 Deno.test("a restart on the home node keeps the copy that it has just stored of a mounted path", async () => {
   const bind = (target: string) => ({ type: "bind", source: target, target, readOnly: true, home: "n1" });
@@ -34,4 +34,30 @@ Deno.test("a restart on the home node keeps the copy that it has just stored of 
     }),
   );
   assert.deepEqual(files?.map(({ record }) => record), ["new", "new"]);
+});
+
+Deno.test("a start warns of the edits that a stopped replica cannot get from an unreachable node", async () => {
+  const sentMounts = [{ type: "bind", source: "/shop/users", target: "/users", home: "n1" }];
+  const releases = ["stopped", "running"].map((name) =>
+    create(ServiceReleaseSchema, {
+      replicaIds: [name],
+      service: { name, sentMounts, template: { files: [{ target: "/users" }] } },
+    })
+  );
+  const warnings = await storeBeforeStart(
+    { application: "shop", services: [] },
+    fake<CurrentFilesOptions>({
+      store: { desiredReleases: () => releases },
+      core: {
+        nodes: () => [{ name: "n1", life: "failed" }, { name: "n2", isSelf: true }],
+        replicas: () =>
+          (["stopped", "running"] as const).map((id) => ({ nodeName: "n2", workload: { id, status: id } })),
+      },
+      network: {},
+      recordSync: {},
+      storedCopies: {},
+    }),
+  );
+  assert.equal(warnings.length, 1);
+  assert.match(warnings[0], /^"stopped" has kept its copy of \/shop\/users, because n1 is unreachable/);
 });
