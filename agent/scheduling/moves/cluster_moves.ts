@@ -277,6 +277,28 @@ export class ClusterMoves {
     return instances.filter(({ workload }) => !hasEnded(workload)).map((instance) => this.#movable(instance));
   }
 
+  /**
+   * Returns the group keys of the dependencies with volumes that workloads have on other nodes, and for each
+   * whether its node is cordoned, and so may move it at any moment.
+   */
+  remoteDependencies(group: readonly Movable[]): Map<string, { isCordoned: boolean }> {
+    const { core, apps } = this.#options;
+    const [{ nodeId, replica }] = group;
+    const services = new Set(group.flatMap(({ dependencies = [] }) => dependencies));
+    if (services.size === 0) return new Map();
+    const cordoned = new Set(core.nodes().filter(({ header }) => header?.cordoned).map(({ id }) => id));
+    return new Map(
+      core.replicas(replica!.application).flatMap((
+        { workload: { id, sourceRequest: request }, ...instance },
+      ) =>
+        instance.isLive && instance.nodeId !== nodeId && services.has(request!.replica!.service) &&
+          requestedVolumes(request!).length > 0
+          ? [[groupKey(id, request!.replica, apps), { isCordoned: cordoned.has(instance.nodeId) }] as const]
+          : []
+      ),
+    );
+  }
+
   /** Returns the volumes whose data a node stores, each with the id of a workload that uses it, if any. */
   async volumesOn(nodeId: string, signal: AbortSignal): Promise<{ name: string; usedBy?: string }[]> {
     const { nodeId: selfId, manager, network } = this.#options;

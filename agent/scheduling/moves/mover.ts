@@ -338,14 +338,37 @@ export class Mover {
     // A workload that was stopped in the meantime needs no move.
     const left = () => group.filter(({ id }) => !this.#cluster.isStopped(id));
     try {
-      const lock = await waitForLock(
-        () => this.#cluster.lock(group[0].groupKey, movingTo(undefined)),
-        options.signal,
-      );
+      await using held = new AsyncDisposableStack();
+      const lock = await this.#lockWithDependencies(group, { held, signal: options.signal });
       yield* this.#locked(lock, (left().at(0) ?? group[0]).id, { ...options, from: nodeId });
     } catch (error) {
       for (const { id } of left()) yield failedStep(id, error);
     }
+  }
+
+  /**
+   * Locks a group once its dependencies on other nodes are not moving. Those on cordoned nodes stay locked in
+   * `held`, so that a second drain waits for this move. Locks are taken in the order of their keys, which rules
+   * out a deadlock.
+   */
+  async #lockWithDependencies(
+    group: readonly Movable[],
+    { held, signal }: { held: AsyncDisposableStack; signal: AbortSignal },
+  ): Promise<Lock> {
+    const [{ groupKey }] = group;
+    const dependencies = this.#cluster.remoteDependencies(group);
+    await using own = new AsyncDisposableStack();
+    let granted: Lock | undefined;
+    for (const key of [...new Set([groupKey, ...dependencies.keys()])].sort()) {
+      const holder = key === groupKey ? movingTo(undefined) : "a service that depends on it is being moved";
+      const lock = await waitForLock(() => this.#cluster.lock(key, holder), signal);
+      const release = () => lock.release(lock.changedOn);
+      if (key === groupKey) granted = own.adopt(lock, release);
+      else if (dependencies.get(key)!.isCordoned) held.defer(release);
+      else await release();
+    }
+    own.move();
+    return granted!;
   }
 }
 

@@ -39,6 +39,7 @@ function scene(
     isStopped: () => false,
     find: () => WEB,
     members: () => [],
+    remoteDependencies: () => new Map(),
     follow: () => Promise.resolve(),
     groupHealthFailure: () => Promise.resolve(undefined),
     node,
@@ -286,4 +287,28 @@ Deno.test("a drain moves a replica after its dependencies, and moves replicas th
     "db placing, mail placing, db moved, mail moved, web placing, web moved",
   );
   assert.equal(await drained({ a: ["b"], b: ["a"] }), "a placing, a moved, b placing, b moved");
+});
+
+Deno.test("a replica and its dependency do not move at once when both of their nodes drain", async () => {
+  for (const order of [["web", "db"], ["db", "web"]]) {
+    const [locked, steps] = [new Set<string>(), [] as string[]];
+    const lock: MoveOperations["lock"] = (key, holder) => {
+      if (locked.has(key)) return Promise.resolve({ kind: "held", holder });
+      locked.add(key);
+      const release = () => Promise.resolve(void locked.delete(key));
+      return Promise.resolve({ kind: "granted", describe() {}, release });
+    };
+    await Promise.all(order.map(async (id) => {
+      const workload: Movable = { ...WEB, id, groupKey: id };
+      const { drainLive } = scene(() => ({ id: "a", name: "name-a" }), {
+        lock,
+        on: () => [workload],
+        find: () => workload,
+        remoteDependencies: () => new Map(id === "web" ? [["db", { isCordoned: true }]] : []),
+      });
+      for await (const { step } of drainLive()) if (step === "placing" || step === "moved") steps.push(id);
+    }));
+    assert.deepEqual(steps, order.flatMap((id) => [id, id]));
+    assert.equal(locked.size, 0);
+  }
 });
