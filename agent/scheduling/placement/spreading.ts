@@ -2,8 +2,9 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
-import { hasData, maxReplicasPerNode } from "../../spec/directories.ts";
+import { hasData } from "../../spec/directories.ts";
 import { areNumbered, otherMembers, statefulSets } from "../../storage/volumes/stateful_sets.ts";
+import { replicaLimitRefusal } from "./core/replica_limits.ts";
 import { SharedOffers } from "./shared_offers.ts";
 
 /**
@@ -139,11 +140,7 @@ export class Spreading {
         }
         return counted;
       },
-      refusal(nodeId) {
-        const max = maxReplicasPerNode(request);
-        if (isAlone || (counts().get(nodeId) ?? 0) < max) return undefined;
-        return `it has as many replicas of "${replica.service}" as max_replicas_per_node allows (${max})`;
-      },
+      refusal: (nodeId) => isAlone ? undefined : replicaLimitRefusal(request, counts().get(nodeId) ?? 0),
       choose(nodeId) {
         own.nodeId = nodeId;
         chosen.resolve();

@@ -100,6 +100,7 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
     memoryReservationBytes: source.memoryReservationBytes,
     networkMode: source.networkMode,
     homeTie: source.homeTie,
+    maxPerNode: source.maxPerNode,
     ttlSeconds: source.ttlSeconds,
     expiresAtMs: source.expiresAtMs,
     hostname: source.hostname,

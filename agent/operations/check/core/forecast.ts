@@ -5,10 +5,12 @@ import { isServing } from "../../../cluster/core/instances.ts";
 import { isMajority } from "../../../cluster/core/rank.ts";
 import { TAG } from "../../../cluster/core/tags.ts";
 import { exclusionOf } from "../../../cluster/state/constraints.ts";
+import { ReplicaLimits } from "../../../scheduling/placement/core/replica_limits.ts";
 import { isVm, needsKvm, providerOf } from "../../../spec/vm.ts";
 import { majorityOf, type Register } from "../../../storage/volumes/core/register.ts";
 import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
 import {
+  maxReplicasPerNode,
   namedNode,
   pinnedHome,
   probedPath,
@@ -98,6 +100,8 @@ export class Forecast {
   /** Live nodes, sorted by free memory, most first. */
   readonly #live: readonly NodeInfo[];
   readonly #unreachableIds: readonly string[];
+  /** The running replicas of the services that have `max_replicas_per_node`. */
+  readonly #limited: readonly WorkloadInfo[];
   readonly #byNode: ReadonlyMap<string | undefined, WorkloadInfo[]>;
   /** For each service, the ids of the live nodes with a replica that receives requests. */
   readonly #serving = new Map<string, Set<string>>();
@@ -121,6 +125,7 @@ export class Forecast {
     const lasting = running.filter(({ state, request }) =>
       !staysUntilExpiry(state.sourceRequest) || writtenDirectories(request).length > 0
     );
+    this.#limited = running.filter(({ request }) => maxReplicasPerNode(request) < Infinity);
     this.#byNode = Map.groupBy(lasting, ({ nodeId }) => nodeId);
     for (const workload of running) {
       const service = serviceOf(workload);
@@ -139,6 +144,7 @@ export class Forecast {
    */
   ofNode(nodeId: string, absence?: Absence): PredictedOutcome[] {
     const taken = new Map<NodeInfo, Resources>();
+    const limits = new ReplicaLimits(this.#limited);
     // Simulate the placement of the largest groups of workloads first. A real failover places them in
     // arbitrary order, so a nearly full cluster may fit fewer workloads than predicted.
     const groups = groupsAmong(this.#byNode.get(nodeId) ?? [])
@@ -165,7 +171,7 @@ export class Forecast {
         ownBlocker(each, decisions[at]) ?? this.#clusterBlocker(each, nodeId)
       );
       const moving = group.filter((_, at) => blockers[at] === undefined);
-      const refusal = moving.length === 0 ? undefined : this.#place(moving, { nodeId, taken });
+      const refusal = moving.length === 0 ? undefined : this.#place(moving, { nodeId, taken, limits });
       return group.map((each, at) =>
         this.#predicted(each, { obstacle: blockers[at] ?? refusal, failover: decisions[at] })
       );
@@ -397,11 +403,11 @@ export class Forecast {
 
   /**
    * Simulates the failover of workloads that start together: finds another node with enough capacity, and
-   * adds their resources to `taken`. If no node can run them, returns the reason.
+   * adds them to `taken` and `limits`. If no node can run them, returns the reason.
    */
   #place(
     group: readonly WorkloadInfo[],
-    { nodeId, taken }: { nodeId: string; taken: Map<NodeInfo, Resources> },
+    { nodeId, taken, limits }: { nodeId: string; taken: Map<NodeInfo, Resources>; limits: ReplicaLimits },
   ): Blocker | undefined {
     const sent = group.flatMap(({ request }) => mountedImages(request));
     if (sent.some((request) => !this.#isImageElsewhere({ nodeId, request }))) {
@@ -416,6 +422,7 @@ export class Forecast {
       return { reason, remedy: `if the warning stays, run "hypercore image load" on another node` };
     }
     const needed = resourcesOf(group);
+    const requests = group.map(({ request }) => request);
     // Evaluate policies only where they can change the outcome, because they are expensive.
     const checks = group.map((each) =>
       nodeCheck(this.#isCovered(each) ? { ...each, judge: undefined } : each)
@@ -427,7 +434,8 @@ export class Forecast {
       if (best !== undefined && node.free.memoryMib - needed.memoryMib <= best.left.memoryMib) break;
       const { milliCpus, memoryMib } = taken.get(node) ?? node.free;
       const left = { milliCpus: milliCpus - needed.milliCpus, memoryMib: memoryMib - needed.memoryMib };
-      const blocker = checks.values().map((check) => check(node)).find((each) => each !== undefined);
+      const blocker = checks.values().map((check) => check(node)).find((each) => each !== undefined) ??
+        limitBlocker(node, limits.refusal(requests, node.id));
       // If no node can take the workloads, only one node's reason is reported. Prefer a node that has a
       // mirror of their volumes, because the other nodes' reason would usually just be that they lack the
       // data.
@@ -438,6 +446,7 @@ export class Forecast {
     }
     if (best === undefined) return refusal;
     taken.set(best.node, best.left);
+    limits.add(requests, best.node.id);
   }
 
   /**
@@ -624,6 +633,15 @@ export function nodeCheck(
         ? refuse("it lacks restic", "install restic")
         : refuse("its restic is too old", "upgrade restic");
     }
+  };
+}
+
+/** Adds the remedy to a refusal of {@linkcode ReplicaLimits}. */
+export function limitBlocker({ name }: NodeInfo, refusal: string | undefined): Blocker | undefined {
+  if (refusal === undefined) return undefined;
+  return {
+    reason: `no other node can run it (${name}: ${refusal})`,
+    remedy: "add a node, or raise that limit",
   };
 }
 

@@ -311,3 +311,14 @@ Deno.test("a diverged copy is not blamed while its volume awaits a conversion", 
   const { remedy } = problemsOf(scene).find(({ text }) => text === "it is not mirrored yet")!;
   assert.doesNotMatch(remedy, /needs free space|min-copies 0/);
 });
+
+Deno.test("check restarts only the replicas that max_replicas_per_node leaves room for", () => {
+  const scene = new Scene(3);
+  for (const [at, nodeId] of ["n1", "n1", "n2", "n2", "n3"].entries()) {
+    // No replica serves, so each outcome depends on the placement.
+    scene.run(`shop/web.${at + 1}`, { maxPerNode: 2 }, { nodeId }).state.health = "unhealthy";
+  }
+  const [first, second] = new Forecast(scene).ofNode("n1");
+  assert.deepEqual([first.outcome, second.outcome], ["returns", "waits"]);
+  assert.match(second.reason!, /it has as many replicas of "web" as max_replicas_per_node allows \(2\)/);
+});

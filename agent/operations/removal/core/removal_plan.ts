@@ -7,6 +7,7 @@ import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { ownerByName } from "../../../../runtime/volumes/names.ts";
 import { brokenConstraint, parseConstraints } from "../../../cluster/state/constraints.ts";
 import { TAG } from "../../../cluster/core/tags.ts";
+import { ReplicaLimits } from "../../../scheduling/placement/core/replica_limits.ts";
 import { howToLeave } from "../../../spec/directories.ts";
 import { groupsOf } from "../../../spec/service_groups.ts";
 import {
@@ -18,7 +19,7 @@ import {
   minCopiesOf,
 } from "../../../storage/volumes/core/mirroring.ts";
 import { chosenCopiesOf } from "../../../storage/volumes/core/spare.ts";
-import { type Blocker, noCapacity, nodeCheck } from "../../check/core/forecast.ts";
+import { type Blocker, limitBlocker, noCapacity, nodeCheck } from "../../check/core/forecast.ts";
 import {
   type NodeInfo,
   resourcesOf,
@@ -169,6 +170,7 @@ function memberBlockers(snapshot: Snapshot, self: NodeInfo): string[] {
 function placeUsers(plan: RemovalPlan, scene: PlanContext): void {
   const { snapshot, own, self, others } = scene;
   const free = new Map(others.map((node) => [node, { ...node.free }]));
+  const limits = new ReplicaLimits(snapshot.workloads);
   const owners = snapshot.volumes.map(({ register }) => ({
     owner: ownerByName(register.name),
     nodeId: register.holder,
@@ -179,6 +181,7 @@ function placeUsers(plan: RemovalPlan, scene: PlanContext): void {
       : `volume ${someOf(volumes)}`;
     const active = members.filter(({ isActive }) => isActive);
     const needed = resourcesOf(active);
+    const requests = active.map(({ request }) => request);
     const mirrored = snapshot.volumes.map(({ register }) => register)
       .filter((register) => hasImage(register) && volumes.includes(register.name));
     const checks = members.map((user) => nodeCheck({ ...user, volumes: [] }));
@@ -188,7 +191,8 @@ function placeUsers(plan: RemovalPlan, scene: PlanContext): void {
         : own.copyRefusals.get(node.id);
       const why = lacking ?? (node.isCordoned ? "it is cordoned" : undefined);
       const { milliCpus, memoryMib } = free.get(node)!;
-      const broken = checks.map((check) => check(node)).find(Boolean);
+      const broken = checks.map((check) => check(node)).find(Boolean) ??
+        limitBlocker(node, limits.refusal(requests, node.id));
       if (broken !== undefined) return broken;
       if (why !== undefined) {
         return { reason: `no other node can store its data (${node.name}: ${why})`, remedy: "add a node" };
@@ -214,6 +218,7 @@ function placeUsers(plan: RemovalPlan, scene: PlanContext): void {
       const { reason, remedy } = tie ?? refusalOf(ranked[0])!;
       plan.obstacles.push(`${subject} cannot move to another node: ${reason}; ${remedy}`);
     } else if (active.length > 0) {
+      limits.add(requests, to.id);
       free.get(to)!.milliCpus -= needed.milliCpus;
       free.get(to)!.memoryMib -= needed.memoryMib;
       for (const { name } of active) {

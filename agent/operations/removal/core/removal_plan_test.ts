@@ -56,3 +56,17 @@ Deno.test("unused volumes go where their stopped service can run, or stay togeth
   assert.deepEqual(transfers.map(({ names, to }) => `${names} ${to.name}`), ["pg n3", "a,b n2"]);
   assert.match(changes.join(), /two nodes remain/);
 });
+
+Deno.test("a removal is refused for the replicas that max_replicas_per_node leaves no room for", () => {
+  const scene = new Scene(2);
+  const users = ["n1", "n1", "n2"].map((nodeId, at) =>
+    scene.run(`shop/web.${at + 1}`, { maxPerNode: 2 }, { nodeId })
+  )
+    .slice(0, 2).map(({ name, request }): User => ({ name, request, isActive: true, volumes: [] }));
+  const { changes, obstacles } = plan(scene, { users });
+  assert.match(changes.join(), /web.1 moves to another node/);
+  assert.match(
+    obstacles.join(),
+    /^shop.web.2 cannot move .* max_replicas_per_node allows \(2\)\); add a node/,
+  );
+});
