@@ -741,7 +741,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.AppRollout.is_untouched": "Whether the rollout has failed, and its containers are known to have left the data untouched. Its images\nthen do not count as having run on the data.",
   "hypercore.v1.AppRollout.isolated_ids": "Workload ids of old replicas that must stay away from a database, but that an unreachable node may still\nhave. No node admits them to a private network, unless the rollout fails and they serve again.",
   "hypercore.v1.AppRollout.inquired_ids": "Set, with problem, while the phase is still \"rolling\": the workload ids of the new replicas whose final\nfootprints will decide whether the failed update goes back. Each has had only one container.",
-  "hypercore.v1.AppRollout.paused_ids": "The replicas that are stopped for their final footprints, and run again if the update does not go back.\nA replica on an unreachable node stays in the list until that node returns.",
+  "hypercore.v1.AppRollout.paused_ids": "The replicas that the inquiry may stop, and that run again if the update does not go back.\nA replica on an unreachable node stays in the list until that node returns.",
   "hypercore.v1.AppRollout.failures": "Earlier revisions that never received requests, newest first.",
   "hypercore.v1.AppRollout.serving_services": "Names of the services whose replicas receive requests (the replicas in serving_ids).",
   "hypercore.v1.AppRollout.never_healthy": "The services in serving_services whose health check has never passed.",

@@ -78,11 +78,9 @@ export function replicasToStop(situation: Situation, partial: AppRevision): Desi
     each,
   ) => [each.replica.release.service.name, ...each.outdated]);
   const isHopeless = (step: string) => memory.failureOf(step)?.isFinal || memory.failureOf(step)?.hasRun;
-  // The inquiry stops a crashing replica too, and its controller may have failed since.
+  // The inquiry remembers which replicas were crashing, because it stops them.
   const crashes = (id: string) =>
-    isCrashing(instances.get(id)) ||
-    (instances.get(id)?.workload.status === "stopped" && rollout.inquiredIds.includes(id) &&
-      !rollout.pausedIds.includes(id));
+    isCrashing(instances.get(id)) || (rollout.inquiredIds.includes(id) && !rollout.pausedIds.includes(id));
   const isBroken = (id: string) =>
     isStopped(id) || instances.get(id)?.workload.status === "failed" || crashes(id) ||
     (!instances.has(id) && [`pull ${id}`, `start ${id}`].some(isHopeless));

@@ -310,7 +310,7 @@ function keep(
       kind: "write",
       rollout: { ...rollout, addedIds, servingIds: [...rollout.servingIds, ...started] },
     });
-  } else if (paused.length > 0) {
+  } else if (pausedIds.length < rollout.pausedIds.length) {
     steps.push({ kind: "write", paused, rollout: { ...rollout, pausedIds } });
   } else if (completedIds.some((id) => !rollout.completedIds.includes(id))) {
     steps.push({ kind: "write", rollout: { ...rollout, completedIds } });
@@ -515,7 +515,9 @@ function endPauses(
   ids: readonly string[],
 ): { paused: ListedInstance[]; pausedIds: string[] } {
   return {
-    paused: ids.flatMap((id) => instances.get(id) ?? []).filter(({ isLive }) => isLive),
+    paused: ids.flatMap((id) => instances.get(id) ?? []).filter(({ isLive, workload }) =>
+      isLive && !hasEnded(workload)
+    ),
     pausedIds: ids.filter((id) => !instances.get(id)?.isLive),
   };
 }

@@ -290,7 +290,9 @@ export class AppBench implements AppsView {
           this.latest = { value: step.inquiry.rollout, ...this.#version() };
           return done();
         }
-        for (const { workload } of step.paused ?? []) workload.status = "running";
+        for (const { workload } of step.paused ?? []) {
+          if (workload.status === "stopped") workload.status = "running";
+        }
         for (const { workload } of step.crashing ?? []) workload.status = "stopped";
         if (step.partial !== undefined) this.revisions.set(step.rollout.serving, step.partial);
         this.latest = { value: step.rollout, ...this.#version() };

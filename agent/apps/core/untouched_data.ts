@@ -67,11 +67,11 @@ export function inquiryOf(
     if (inquiredIds.some((id) => !rollout.inquiredIds.includes(id))) return undefined;
     return { toStop, toAsk: replicas, isUntouched, rollout: { ...undone, isUntouched: true } };
   }
-  const pausedIds = toStop.map(({ workload }) => workload)
+  const pausedIds = replicas.map(({ workload }) => workload)
     .filter(({ id, status }) => status !== "stopped" && !crashingIds.includes(id)).map(({ id }) => id);
   return {
     toStop: [],
-    toAsk: pausedIds.length > 0 ? replicas : [],
+    toAsk: toStop.some(({ workload }) => pausedIds.includes(workload.id)) ? replicas : [],
     isUntouched,
     rollout: { ...rollout, problem: undone.problem, inquiredIds, pausedIds },
   };

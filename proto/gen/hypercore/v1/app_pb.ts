@@ -3411,7 +3411,7 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
   inquiredIds: string[];
 
   /**
-   * The replicas that are stopped for their final footprints, and run again if the update does not go back.
+   * The replicas that the inquiry may stop, and that run again if the update does not go back.
    * A replica on an unreachable node stays in the list until that node returns.
    *
    * @generated from field: repeated string paused_ids = 164;
