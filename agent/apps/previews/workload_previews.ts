@@ -16,6 +16,7 @@ import { keptDiskName } from "../../workloads/stopper.ts";
 import { blockerOf, refusal } from "../../scheduling/moves/cluster_moves.ts";
 import { UNUSED } from "../../scheduling/moves/mover.ts";
 import { NO_OTHER_COPY } from "../../scheduling/moves/unused_mirrors.ts";
+import { ReplicaLimits } from "../../scheduling/placement/core/replica_limits.ts";
 import { possiblePrimaries } from "../../scheduling/placement/volume_nodes.ts";
 
 export interface WorkloadPreviewsOptions {
@@ -35,6 +36,8 @@ export function workloadPreviews(
 ): Pick<ServiceImpl<typeof PreviewService>, WorkloadMethod> {
   const workloadsOn = ({ id }: NodeSummary) =>
     core.list().filter(({ nodeId, workload }) => nodeId === id && !hasEnded(workload));
+  const replicaLimits = () =>
+    new ReplicaLimits(core.list().map(({ nodeId, workload }) => ({ nodeId, state: workload })));
   /** Returns the path of a managed directory for the name of its volume, and other names unchanged. */
   const shownName = (name: string) =>
     volumeRecords.homes.all().flatMap(({ folders }) => folders).find(({ volume }) => volume === name)?.path ??
@@ -56,7 +59,8 @@ export function workloadPreviews(
     move({ id, to }) {
       const instance = view.find(id);
       const target = to === "" ? undefined : view.node(to);
-      const obstacle = obstacleOf(instance, target === undefined ? core.nodes() : [target]);
+      const nodes = target === undefined ? core.nodes() : [target];
+      const obstacle = obstacleOf(instance, { nodes, limits: replicaLimits() });
       if (obstacle !== undefined) throw refusal(instance.workload.id, "precondition", obstacle);
       return {
         notes: [
@@ -88,7 +92,8 @@ export function workloadPreviews(
       const [nodes, all] = [core.nodes(), workloadsOn(node)];
       const globals = all.filter(({ workload }) => workload.sourceRequest?.replica?.isGlobal);
       const others = all.filter((each) => !globals.includes(each));
-      const obstacles = Map.groupBy(others, (each) => obstacleOf(each, nodes));
+      const limits = replicaLimits();
+      const obstacles = Map.groupBy(others, (each) => obstacleOf(each, { nodes, limits }));
       const moving = obstacles.get(undefined) ?? [];
       const unused = volumeRecords.holders().filter(({ name, nodeId }) =>
         nodeId === node.id && !name.endsWith(nodeSuffix(nodeId)) && view.withVolume(name) === undefined
@@ -126,12 +131,17 @@ export function workloadPreviews(
   };
 }
 
-/** Returns why a workload can move to none of these nodes, or undefined if one of them may take it. */
-function obstacleOf(instance: ListedInstance, nodes: readonly NodeSummary[]): string | undefined {
+/** Returns why a workload can move to none of these nodes. Otherwise adds it to the `limits` of one that may take it. */
+function obstacleOf(
+  instance: ListedInstance,
+  { nodes, limits }: { nodes: readonly NodeSummary[]; limits: ReplicaLimits },
+): string | undefined {
   const blocker = blockerOf(instance);
   if (blocker !== undefined) return blocker;
   const exclusion = exclusionOf([{ constraints: instance.workload.sourceRequest?.constraints ?? [] }]);
-  const reasons = nodes.filter(({ id }) => id !== instance.nodeId).map(
+  const requests = instance.workload.sourceRequest ? [instance.workload.sourceRequest] : [];
+  const targets = nodes.filter(({ id }) => id !== instance.nodeId);
+  const reasons = targets.map(
     ({ id, name, life, header, member }) => {
       const attributes = {
         id,
@@ -139,14 +149,15 @@ function obstacleOf(instance: ListedInstance, nodes: readonly NodeSummary[]): st
         tags: { ...member?.tags, ...header?.tags },
         cordoned: header?.cordoned ?? false,
       };
-      const reason = life === "live" ? exclusion(attributes)?.reason : "it is unreachable";
+      const reason = life === "live"
+        ? exclusion(attributes)?.reason ?? limits.refusal(requests, id)
+        : "it is unreachable";
       return reason && `${name}: ${reason}`;
     },
   );
   if (reasons.length === 0) return "there is no other node";
-  return reasons.includes(undefined)
-    ? undefined
-    : `no other node can run it (${someOf(reasons as string[])})`;
+  if (!reasons.includes(undefined)) return `no other node can run it (${someOf(reasons as string[])})`;
+  limits.add(requests, targets[reasons.indexOf(undefined)].id);
 }
 
 function moveDowntime(moving: readonly ListedInstance[]): string[] {
