@@ -100,6 +100,7 @@ export class Forecast {
   /** Live nodes, sorted by free memory, most first. */
   readonly #live: readonly NodeInfo[];
   readonly #unreachableIds: readonly string[];
+  readonly #stoppedCount: number;
   /** The running replicas of the services that have `max_replicas_per_node`. */
   readonly #limited: readonly WorkloadInfo[];
   readonly #byNode: ReadonlyMap<string | undefined, WorkloadInfo[]>;
@@ -118,6 +119,7 @@ export class Forecast {
     this.#unreachableIds = [...snapshot.nodes.values()].filter(({ life }) => life === "unreachable").map((
       { id },
     ) => id);
+    this.#stoppedCount = [...snapshot.nodes.values()].filter(({ life }) => life === "left").length;
     const running = snapshot.workloads.filter(({ nodeId = "" }) =>
       snapshot.nodes.get(nodeId)?.life === "live"
     );
@@ -357,7 +359,9 @@ export class Forecast {
    * workload; undefined if they would.
    */
   #clusterBlocker(workload: WorkloadInfo, nodeId: string): Blocker | undefined {
-    const { alive, known } = this.#snapshot.headcount;
+    const { alive, known: running } = this.#snapshot.headcount;
+    // Stopped agents count in the vote on a single worker's lease.
+    const known = running + (workload.state.isSingleWorker ? this.#stoppedCount : 0);
     const lost = `if a node is ever lost for good, ${adviseNodeLost()}`;
     if (this.#live.length === 1) return { reason: "there is no other node", remedy: ADD_NODE };
     const isRescheduler = ({ id, tags }: NodeInfo) =>

@@ -87,6 +87,12 @@ Deno.test("check predicts for each kind of workload what the death of its node d
     [/^waits: .* restart policy/, (s) => web(s, { restart: "no" })],
     [/^waits: .* no other node$/, web, 1],
     [/^waits: .* only 1 of 2 nodes would be left, and a failover needs a majority/, web, 2],
+    [/^returns/, (s) => [web(s), s.set(["n4", "n5"], { life: "left" })], 5],
+    [
+      /^waits: .* only 2 of 5 nodes/,
+      (s) => [web(s).state.isSingleWorker = true, s.set(["n4", "n5"], { life: "left" })],
+      5,
+    ],
     [/^returns/, (s) => [web(s), s.set(["n2"], { probe: { needsNoMajority: true } })], 2],
     [/^waits: .* only 1 of 3 nodes would be left/, (s) => [web(s), s.set(["n3"], { life: "unreachable" })]],
     [/^waits: .* too few nodes would be left to agree/, (s) => mirrored(s).volumes[0].register.voters.pop()],
