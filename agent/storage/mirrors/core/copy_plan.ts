@@ -77,7 +77,8 @@ export function nextChange(
   value: Register,
   { candidates, gone, overdue, leaving = [], movePeer, forNewCopy }: PlacementView,
 ): CopyChange | undefined {
-  const { wanted, copies } = value.mirroring!;
+  if (value.mirroring === undefined) return undefined;
+  const { wanted, copies } = value.mirroring;
   const mirrors = copies.filter(({ id }) => id !== value.copyId);
   const lost = mirrors.filter(({ id }) => removeCopy(value, id)(value) !== undefined).find(({ id }) =>
     gone.includes(id) || (copies.length >= MAX_LISTED_COPIES && overdue.includes(id))

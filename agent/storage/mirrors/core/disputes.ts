@@ -8,7 +8,7 @@
  *
  * @module
  */
-import { copiesOf } from "../../volumes/core/mirroring.ts";
+import { copiesOf, PLAIN } from "../../volumes/core/mirroring.ts";
 import type { Mirroring, Register } from "../../volumes/core/register.ts";
 
 /**
@@ -33,7 +33,7 @@ export function isDisputed({ mirroring }: Register, id: string): boolean {
  * copies, so that failing over to a mirror would only lead to the same error and another failover.
  */
 export function hasRepeatedError({ mirroring }: Register): boolean {
-  return mirroring?.hasError === true && mirroring.errorCount! > 1;
+  return mirroring?.hasError === true && (mirroring.errorCount ?? 0) > 1;
 }
 
 /**
@@ -42,7 +42,7 @@ export function hasRepeatedError({ mirroring }: Register): boolean {
  * error flag, or if it has counted an error and still marks all mirrors as possibly different because of it.
  */
 export function isErrorOnRecord(value: Register): boolean {
-  const { hasError = false, errorCount = 0 } = value.mirroring!;
+  const { hasError = false, errorCount = 0 } = value.mirroring ?? PLAIN;
   const mirrors = copiesOf(value).filter(({ id }) => id !== value.copyId);
   return hasError || (errorCount > 0 && mirrors.every(({ id }) => isDisputed(value, id)));
 }
@@ -52,7 +52,7 @@ export function isErrorOnRecord(value: Register): boolean {
  * count the error, and mark all other copies as disputed.
  */
 export function afterError(value: Register): Fields {
-  const { hasError, errorCount = 0 } = value.mirroring!;
+  const { hasError, errorCount = 0 } = value.mirroring ?? PLAIN;
   return {
     ...disputeAllBut(value, [value.copyId]),
     hasError: true,
@@ -74,7 +74,7 @@ export function afterSwitch(value: Register, ids: readonly string[]): Fields {
  * (`disputed`), after one mirror has been compared with the primary.
  */
 export function afterComparison(value: Register, { id, isEqual }: { id: string; isEqual: boolean }): Fields {
-  if (value.mirroring!.hasError) return {};
+  if (value.mirroring?.hasError) return {};
   return dispute(value, isEqual ? { cleared: [id] } : { added: [id] });
 }
 
@@ -86,6 +86,6 @@ function dispute(
   { mirroring }: Register,
   { added = [], cleared = [] }: { added?: readonly string[]; cleared?: readonly string[] },
 ): Fields {
-  const older = (mirroring!.disputed ?? []).filter((id) => !added.includes(id));
+  const older = (mirroring?.disputed ?? []).filter((id) => !added.includes(id));
   return { disputed: [...older, ...added].filter((id) => !cleared.includes(id)).slice(-MAX_DISPUTED) };
 }

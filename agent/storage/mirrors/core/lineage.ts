@@ -73,7 +73,7 @@ export function isFarBehind(stamp: Stamp | undefined, other: Stamp | undefined):
  * recorded at that unmount.
  */
 export function matchesCleanUnmount(stamp: Stamp | undefined, { mirroring }: Register): boolean {
-  const { isClean, lineage } = mirroring!;
+  const { isClean = false, lineage } = mirroring ?? {};
   return isClean && lineage?.mountId === "" && isSameStamp(stamp, lineage.ends.at(-1));
 }
 

@@ -13,6 +13,7 @@
  *
  * @module
  */
+import assert from "node:assert/strict";
 import type { CopyAge, MountIdentity } from "../../../../runtime/mirror/stamp.ts";
 import {
   copiesOf,
@@ -211,14 +212,13 @@ function* reconcile(
   const own = yield* ownAge();
   const shouldRetry = !hasAllWrites(own, value);
   const mirrors = mirrorsInSync(value).filter((mirror) => shouldRetry || isUsable(mirror));
-  const ages = (yield { kind: "inspect-mirrors", mirrors, shouldRetry }).ages!;
+  const ages = yield* ask("ages", { kind: "inspect-mirrors", mirrors, shouldRetry });
   for (const [index, age] of ages.entries()) if (age === "silent") failed.add(mirrors[index].id);
   const answers = ages.flatMap((age, index) =>
     typeof age === "string" ? [] : { ...age, mirror: mirrors[index] }
   );
   const stamped = answers.filter(({ stamp }) => stamp !== undefined && !hasDiverged(stamp, value));
-  const { hasError = false } = value.mirroring!;
-  const preferred = hasError ? [...stamped, own] : [own, ...stamped];
+  const preferred = value.mirroring?.hasError ? [...stamped, own] : [own, ...stamped];
   const newest = newestCopy<CopyAge & { mirror?: MirrorCopy }>(preferred, value);
   if (newest === undefined || isOutdated(newest.stamp, value)) {
     const awaited = mirrors.find((_, index) => ages[index] === "silent")?.nodeName;
@@ -275,7 +275,7 @@ function* replenish(
       continue;
     }
     const { epoch } = value;
-    value = (yield { kind: "replace", ids: failed }).value!;
+    value = yield* ask("value", { kind: "replace", ids: failed });
     if (value.epoch === epoch) break;
     changes++;
   }
@@ -288,7 +288,7 @@ function* replenish(
  * equals the primary's copy.
  */
 function* refill(value: Register, mirror: MirrorCopy): Procedure<boolean> {
-  const [age] = (yield { kind: "inspect-mirrors", mirrors: [mirror], shouldRetry: false }).ages!;
+  const [age] = yield* ask("ages", { kind: "inspect-mirrors", mirrors: [mirror], shouldRetry: false });
   if (age === "silent") return false;
   const isReplaced = age === "gone" || isDisputed(value, mirror.id);
   if (!isReplaced) {
@@ -317,12 +317,22 @@ function refusalOf(value: Register, ids: readonly string[]): string | undefined 
   return shortage(value, copiesOf(value).filter(({ id }) => ids.includes(id)).length + 1);
 }
 
-function* ownAge(): Procedure<CopyAge> {
-  return (yield { kind: "inspect-own" }).own!;
+function ownAge(): Procedure<CopyAge> {
+  return ask("own", { kind: "inspect-own" });
 }
 
-function* change(update: Update): Procedure<Register> {
-  return (yield { kind: "change", update }).value!;
+function change(update: Update): Procedure<Register> {
+  return ask("value", { kind: "change", update });
+}
+
+/** Yields an effect, and returns the field of its result that the driver must set for it. */
+function* ask<Field extends keyof Result>(
+  field: Field,
+  effect: Effect,
+): Procedure<NonNullable<Result[Field]>> {
+  const answer = (yield effect)[field];
+  assert(answer !== undefined, `the result of the effect "${effect.kind}" has "${field}"`);
+  return answer;
 }
 
 function idsWithout(mirrors: readonly MirrorCopy[], id: string): string[] {

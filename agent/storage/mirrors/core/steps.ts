@@ -5,6 +5,7 @@
  *
  * @module
  */
+import assert from "node:assert/strict";
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 import { type Epoch, rewind, takeOver } from "../../volumes/core/epochs.ts";
 import {
@@ -70,7 +71,7 @@ export function setCopies(
   { wanted, defaultsFor, snapshots, requested, sizeBytes: given, allowsOneCopy }: MirrorSettings,
 ): Update {
   return (current) => {
-    const present = hasImage(current) ? current.mirroring!.sizeBytes : 0;
+    const present = hasImage(current) ? current.mirroring.sizeBytes : 0;
     const limitBytes = given || NO_LIMIT;
     // Compute the size of the volume's disk image. If there is neither a configured size nor an image yet,
     // use a placeholder. The real size is set when the volume is converted to a disk image.
@@ -317,8 +318,8 @@ export function markInSync(primary: Primary, id: string): Update {
 export function promote({ from, to }: { from: string; to: string }): Update {
   return (current) => {
     const next = mirrorsInSync(current).find(({ nodeId }) => nodeId === to);
-    if (current.holder !== from || next === undefined) return undefined;
-    const mirroring = { ...current.mirroring!, ...afterSwitch(current, [next.id]) };
+    if (current.holder !== from || !hasImage(current) || next === undefined) return undefined;
+    const mirroring = { ...current.mirroring, ...afterSwitch(current, [next.id]) };
     const copies = mirroring.copies.map((copy) =>
       copy.id === current.copyId ? { ...copy, isInSync: mirroring.isClean } : copy
     );
@@ -342,18 +343,19 @@ export function promoteOutdated(
   return (current) => {
     // Compare only the volume's epoch, and not its generation. The generation changes when the nodes that
     // vote on the volume are replaced, which the same `node lost` command may just have done.
-    if (!isPrimary(known, current) || current.epoch !== known.epoch) return undefined;
+    if (!isPrimary(known, current) || current.epoch !== known.epoch || !hasImage(current)) return undefined;
     const next = takeOver(current, {
       holder: copy.nodeId,
       holderName: copy.nodeName,
       copyId: copy.id,
       ...rewind(current, { atMs: stamp.atMs, untilMs: nowMs }),
-    })(current)!;
+    })(current);
+    assert(next?.mirroring, "a takeover from the current epoch succeeds, and keeps the settings");
     const copies = [{ ...copy, isInSync: true }];
     const lineage = continueLineage(next, { from: stamp, mountId: "" });
     return {
       ...next,
-      mirroring: { ...next.mirroring!, ...afterSwitch(current, [copy.id]), copies, lineage, isClean: false },
+      mirroring: { ...next.mirroring, ...afterSwitch(current, [copy.id]), copies, lineage, isClean: false },
     };
   };
 }

@@ -207,7 +207,7 @@ export function endWait({ generation, epoch, holder }: Epoch & Pick<Register, "h
     // wait began, provided that no other node has been the primary meanwhile. A mount or repair also
     // increases the epoch, but only a takeover leaves another node's lease to wait for.
     const isContinued = hasImage(current) && current.holder === holder &&
-      current.mirroring!.sinceEpoch <= epoch;
+      current.mirroring.sinceEpoch <= epoch;
     return current.generation === generation && (current.epoch === epoch || isContinued) &&
         current.priorLeaseMs > 0
       ? { ...current, priorLeaseMs: 0 }

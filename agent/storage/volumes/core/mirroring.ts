@@ -73,7 +73,7 @@ export function stagedOf(register: Register): MirrorCopy[] {
 }
 
 /** Reports whether a volume's data is in a disk image, with or without mirrors, and not in a plain directory. */
-export function hasImage(register: Register | undefined): boolean {
+export function hasImage(register: Register | undefined): register is Register & { mirroring: Mirroring } {
   return copiesOf(register).length > 0;
 }
 
@@ -92,7 +92,7 @@ export function wantsImage(
  * It has a second copy only during a move, and never fails over to that copy.
  */
 export function isSingleImage(register: Register | undefined): boolean {
-  return hasImage(register) && register!.mirroring!.wanted === 1 && wantsImage(register!.mirroring);
+  return hasImage(register) && register.mirroring.wanted === 1 && wantsImage(register.mirroring);
 }
 
 /**
@@ -311,7 +311,7 @@ export function mirrorWarnings(register: Register): string[] {
 
 export function mirrorFaults(register: Register): MirrorFault[] {
   if (!hasImage(register)) return [];
-  const { differingBlocks, isNearlyFull, isDamaged } = register.mirroring!;
+  const { differingBlocks, isNearlyFull, isDamaged } = register.mirroring;
   const remedy = growsByItself(register)
     ? "it grows when all its copies are in sync and their disks have more free space"
     : `run "${commandLine`hypercore volume set ${register.name} --size SIZE`}"`;

@@ -19,5 +19,8 @@ export function reachOf(nodes: readonly SeenNode[]): NodeReach {
   const ails = (node: SeenNode) => missesRecords(conditionsOf(node));
   const live = new Map(nodes.filter(({ life }) => life === "live").map((node) => [node.id, node]));
   const isBehind = nodes.some((node) => node.isSelf && ails(node));
-  return (id) => !live.has(id) ? "away" : isBehind || ails(live.get(id)!) ? "ailing" : "well";
+  return (id) => {
+    const node = live.get(id);
+    return node === undefined ? "away" : isBehind || ails(node) ? "ailing" : "well";
+  };
 }

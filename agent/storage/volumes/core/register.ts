@@ -9,6 +9,7 @@
  *
  * @module
  */
+import assert from "node:assert/strict";
 import { compareTexts } from "../../../../runtime/lib/text.ts";
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 
@@ -288,6 +289,12 @@ export interface Transaction {
   next?: Register;
 }
 
+/** Returns the state that a locked volume gets. `isRegister` rejects a stored or received lock without one. */
+export function outcomeOf(joint: Transaction | undefined): Register {
+  assert(joint?.next, "a locked register has the state that its transaction gives it");
+  return joint.next;
+}
+
 /** The number of a Paxos proposal. No two proposals have the same ballot. */
 export interface Ballot {
   round: number;
@@ -379,7 +386,7 @@ export function nextGeneration(
     ...value,
     ...begun,
     version: version + 1,
-    ...(joint && { joint: { ...joint, next: { ...joint.next!, ...begun } } }),
+    ...(joint && { joint: { ...joint, next: { ...outcomeOf(joint), ...begun } } }),
   };
 }
 

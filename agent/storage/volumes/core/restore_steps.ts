@@ -61,7 +61,7 @@ export function acceptOffer({ register: known, copyId, image, ...times }: Offer)
     const next = { ...current, ...rewind(current, times), copyId, epoch: current.epoch + 1 };
     if (image === undefined) return copiesOf(current).length === 0 ? next : undefined;
     const mirrored = withImage(next, { ...image, mirrors: image.mirrors.filter(isStaged) });
-    if (lowersMinimum({ register: current, image })) mirrored.mirroring!.minCopies = 1;
+    if (lowersMinimum({ register: current, image })) mirrored.mirroring.minCopies = 1;
     return hasMinCopies(mirrored) ? mirrored : undefined;
   };
 }
@@ -75,7 +75,10 @@ export function lowersMinimum({ register, image }: Pick<Offer, "register" | "ima
  * Returns the volume's replicated state with a restored disk image as the primary's copy. The state is marked
  * as cleanly unmounted, so that the first mount need not compare the copies.
  */
-export function withImage(value: Register, { sizeBytes, stamp, mirrors }: DiskImage): Register {
+export function withImage(
+  value: Register,
+  { sizeBytes, stamp, mirrors }: DiskImage,
+): Register & { mirroring: Mirroring } {
   const own = { id: value.copyId, nodeId: value.holder, nodeName: value.holderName };
   const before = value.mirroring ?? SINGLE_IMAGE;
   // A disk image that was restored from another volume's backup has that volume's epoch in its version stamp.

@@ -33,8 +33,8 @@ export function hasDefaultMinimum(settings: Settings): boolean {
 
 /** Returns the `min_copies` that the owner of a mirrored volume has set, or 0 if there is none. */
 export function explicitMinimumOf(settings: Settings): number {
-  if (settings === undefined || settings.wanted === 1 || hasDefaultMinimum(settings)) return 0;
-  return Math.min(settings.wanted, settings.minCopies!);
+  if (!settings?.minCopies || settings.wanted === 1 || hasDefaultMinimum(settings)) return 0;
+  return Math.min(settings.wanted, settings.minCopies);
 }
 
 /**
@@ -53,7 +53,7 @@ export function hasSpare(settings: Settings): boolean {
 
 /** Returns whether a volume is due a spare, but has none: it predates the default, or no node has room. */
 export function lacksSpare(settings: Settings): boolean {
-  return hasDefaultMinimum(settings) && settings!.wanted < COPIES_WITH_SPARE;
+  return settings !== undefined && hasDefaultMinimum(settings) && settings.wanted < COPIES_WITH_SPARE;
 }
 
 /** Returns the settings for a requested number of copies. `minCopies` is zero if the owner has set none. */

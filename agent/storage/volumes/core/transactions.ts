@@ -8,7 +8,7 @@
  *
  * @module
  */
-import type { Register, Transaction, Update } from "./register.ts";
+import { outcomeOf, type Register, type Transaction, type Update } from "./register.ts";
 
 /** A compare-and-set operation on the replicated state (the register) of the volume `id`. */
 export interface Change {
@@ -60,12 +60,12 @@ export function* changeInTransaction(
   if (typeof first === "string") return first;
   const others = yield* lockAll(changes.slice(1), step);
   if (typeof others === "string") return others;
-  const priorLeaseMs = Math.max(...[...first, ...others].map(({ joint }) => joint!.next!.priorLeaseMs));
+  const priorLeaseMs = Math.max(...[...first, ...others].map(({ joint }) => outcomeOf(joint).priorLeaseMs));
   const [{ joint }] = yield [{
     id: step.volumes[0],
     update: ({ joint, ...current }) =>
       joint?.id === stepId && !joint.isDecided
-        ? { ...current, joint: { ...joint, isDecided: true, next: { ...joint.next!, priorLeaseMs } } }
+        ? { ...current, joint: { ...joint, isDecided: true, next: { ...outcomeOf(joint), priorLeaseMs } } }
         : undefined,
   }];
   yield* endStep(step);
@@ -119,7 +119,7 @@ export function decidedValue({ joint }: Register, known: readonly Register[]): R
   if (joint === undefined) return undefined;
   const decided = known.flatMap((value) => decisionIn(value, joint.id) ?? []);
   if (decided.length === 0) return undefined;
-  return { ...joint.next!, priorLeaseMs: Math.max(...decided.map(({ priorLeaseMs }) => priorLeaseMs)) };
+  return { ...outcomeOf(joint), priorLeaseMs: Math.max(...decided.map(({ priorLeaseMs }) => priorLeaseMs)) };
 }
 
 /**
@@ -149,7 +149,8 @@ function* endStep(
   // Make every volume in the transaction wait for the same time: the longest lease of any of their former
   // primaries. Until that lease ends, workloads that use these volumes may still run on a former primary.
   const { priorLeaseMs } = decision;
-  const complete: Update = ({ joint }) => joint?.id === stepId ? { ...joint.next!, priorLeaseMs } : undefined;
+  const complete: Update = ({ joint }) =>
+    joint?.id === stepId ? { ...outcomeOf(joint), priorLeaseMs } : undefined;
   yield others.map((id) => ({ id, update: complete }));
   yield [{ id: first, update: complete }];
 }
