@@ -5,6 +5,7 @@ import { encodeEnvelope } from "@connectrpc/connect/protocol";
 import { endStreamFlag } from "@connectrpc/connect/protocol-connect";
 import { KeptActions } from "../../../agent/api/http/kept_actions.ts";
 import { Backups } from "../../../agent/storage/backups/backups.ts";
+import { loweringRefusal } from "../../../agent/storage/volumes/core/mirroring.ts";
 import { Replacements } from "../../../agent/storage/volumes/replacements.ts";
 import { withoutShell } from "../../../runtime/testing/memory_engine.ts";
 import { fakeMachine, startNodes } from "../../cluster/nodes.ts";
@@ -231,6 +232,23 @@ Deno.test("an action of the dashboard has a visible outcome", async (t) => {
     await page.sees(/In progress: Restore/);
     gate.open();
     await page.sees(/Finished: Restore/);
+    assert.equal(await Deno.readTextFile(file), "backed up");
+  });
+
+  await step("a restore without room asks before it lowers the minimum", async () => {
+    await Deno.writeTextFile(file, "changed");
+    using _full = replace(
+      Replacements.prototype,
+      "check",
+      () => (_restores, { acceptsLowerMinimum }) =>
+        acceptsLowerMinimum ? Promise.resolve() : Promise.reject(loweringRefusal("shop_db", "no room")),
+    );
+    await page.click("Restore");
+    await confirm(page);
+    await page.sees(/Restore with one copy\?/);
+    assert.equal(await Deno.readTextFile(file), "changed");
+    await confirm(page);
+    await page.sees(/shop was restored/);
     assert.equal(await Deno.readTextFile(file), "backed up");
   });
 

@@ -1,5 +1,8 @@
+import { create } from "@bufbuild/protobuf";
 import { useState } from "preact/hooks";
 import type { AppMoment } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { QuestionSchema } from "../../../../proto/gen/hypercore/v1/preview_pb.ts";
+import { tagOf } from "../../../../runtime/lib/error_tags.ts";
 import { api } from "../api.ts";
 import { caller } from "../caller.ts";
 import type { Cluster } from "../cluster.ts";
@@ -16,6 +19,13 @@ import { consentOf, previewOf } from "../components/preview.tsx";
 const REFRESH_MS = 30_000;
 /** The same for offsite backups. The interval is long because the agent must open the repository at the target. */
 const OFFSITE_REFRESH_MS = 300_000;
+const LOWER_MINIMUM = create(QuestionSchema, {
+  text: "Restore with one copy?",
+  explanation:
+    "Too few nodes have room for the data. With one copy, one node's failure can lose confirmed writes. " +
+    "The other copies are made once there is room.",
+  field: "acceptsLowerMinimum",
+});
 
 /** Backups of an application, the newest first, with the actions of `hypercore backup` and `hypercore backup restore`. */
 export function AppBackups({ cluster, application }: { cluster: Cluster; application: string }) {
@@ -114,6 +124,8 @@ function RestorePoint(
     offsite?: boolean;
   },
 ) {
+  // Only an attempt finds out that no other node has room. The open dialog then fetches a new plan, which asks.
+  let lacksRoom = false;
   const date = new Date(Number(atMs));
   const time = formatTime(Number(atMs), nowMs);
   return (
@@ -128,10 +140,18 @@ function RestorePoint(
             isDestructive
             title={`Restore the data of ${application} from the backup of ${time}?`}
             confirm={`Restore ${application}`}
-            preview={previewOf((_form, call) => api.previews.restore({ application, atMs, offsite }, call))}
+            preview={previewOf(async (_form, call) => {
+              const plan = await api.previews.restore({ application, atMs, offsite }, call);
+              if (lacksRoom) plan.questions.push(LOWER_MINIMUM);
+              lacksRoom = false;
+              return plan;
+            })}
             run={async (_form, { plan, call }) => {
               const request = { application, atMs: plan.atMs, offsite, ...consentOf(plan) };
-              const done = await api.apps.restore(request, call);
+              const done = await api.apps.restore(request, call).catch((error) => {
+                lacksRoom = tagOf(error) === "lower-minimum";
+                throw error;
+              });
               return {
                 text: `${application} was restored from the backup of ${time}`,
                 warnings: restoreWarnings(done),
