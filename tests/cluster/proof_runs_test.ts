@@ -133,5 +133,7 @@ Deno.test("proofs follow a workload through moves, deploys and its removal", asy
       const { result, reason } = await verify(n3, subject);
       assert.deepEqual([result, reason], ["INCOMPLETE", 'node "n1" did not send its proofs']);
     }
+    const [current] = n3.running.cluster.core.list().filter(({ nodeName }) => nodeName === "n2");
+    assert.equal((await verify(n3, current.workload.id)).result, "VALID", "it never ran on n1");
   });
 });

@@ -43,7 +43,8 @@ export async function audit(
       `hypercore: the entries of node ${printable(node)} could not be read: ${printable(reason)}\n`,
     );
   }
-  return missing.length === 0 ? exitCode.ok : exitCode.failed;
+  // An absent node fails the command only if its entries were all that was asked for.
+  return missing.length === 0 || options.node === undefined ? exitCode.ok : exitCode.failed;
 }
 
 function entryJson({ atMs, node, who, via, from, call, object, result, signed, count }: AuditEntry) {

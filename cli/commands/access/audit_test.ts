@@ -43,7 +43,8 @@ Deno.test("audit prints entries and fails if those of a node are missing", async
     result: "ok",
     count: 3,
   });
-  assert.equal(json.code, 1);
+  assert.equal(json.code, 0);
   assert.match(json.err, /the entries of node n3 could not be read: it is unreachable/);
   assert.equal(requests[1].sinceMs, 0n);
+  assert.equal((await runCli(["audit", "--api", api.address, "--node", "n3"])).code, 1);
 });
