@@ -34,6 +34,7 @@ Deno.test("rule 4j: a single worker never runs twice, and is not stopped without
     "a worker's agent hangs",
     "a spawned worker's machine returns after the failover",
     "a worker loses the majority, and gets it back",
+    "a worker is cut off while the other agents are stopped",
     "a worker's agent is stopped, and the other machines lose power",
     "a worker's agent is the first to return after all stopped at once",
     "a worker outlasts pauses of the network, and restarts of agents",
