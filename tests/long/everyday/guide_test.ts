@@ -137,9 +137,8 @@ async function changeOnlyTag(reader: Reader): Promise<void> {
     "sed -i s/postgres:15/postgres:17/ compose.yaml; hypercore up",
   );
   assert.match(out + err, /database files are incompatible/);
-  assert.match(err, /The new version of "db" is left stopped/);
+  assert.doesNotMatch(err, /left stopped/);
   assert.equal(code, 1);
-  await follow(reader, "starts version 15 again");
   await assertOrders(reader, { version: 15, count: 1000 });
   await run(reader, "sed -i s/postgres:17/postgres:15/ compose.yaml");
 }
@@ -198,7 +197,7 @@ async function deployFromPipeline(reader: Reader): Promise<void> {
   const api = `export HYPERCORE_API=ssh://deploy@${TestLan.address(0)}`;
   const refusals: [string, RegExp][] = [
     [update.replace("1.6", "broken"), /exit code 1/],
-    ["hypercore rollback site", /"web" goes back to \S+:1\.6 on data that/],
+    [update.replace("1.6", "1.4"), /"web" goes back to \S+:1\.4 on data that/],
     ["hypercore update site/web --image postgres:17", /images are limited to/],
     ["hypercore spawn ghcr.io/example/site:1.6 --name other", /the name must be "site"/],
     ["hypercore backup list site", /has no right to secrets, backups/],
@@ -210,10 +209,8 @@ async function deployFromPipeline(reader: Reader): Promise<void> {
     assert.match(err, reason);
     assert.notEqual(code, 0, command);
   }
-  assert.equal(
-    (await runInPipeline(site, { script: `${api}; hypercore rollback site --yes`, token })).code,
-    0,
-  );
+  assert.equal(await page(reader), "1.6 Winter sale", "the broken release has gone back by itself");
+  assert.equal((await runInPipeline(site, { script: `${api}; hypercore rollback site`, token })).code, 0);
   assert.equal(await page(reader), "1.6 Winter sale");
   assert.match((await site.run("hypercore up")).err, /web goes back to \S+:1\.4 from/);
   assert.match(await run(reader, "sed -i s/site:1.4/site:1.6/ compose.yaml; hypercore up"), /^= db +keep/m);
