@@ -1,10 +1,18 @@
 import assert from "node:assert/strict";
-import { create } from "@bufbuild/protobuf";
+import { create, toBinary } from "@bufbuild/protobuf";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppStore } from "../../agent/apps/store/app_store.ts";
+import { type KindRules, prefixesWhere, rulesOf } from "../../agent/cluster/records/core/kinds.ts";
+import { PortAccessRecords } from "../../agent/network/ports/access/records.ts";
+import { ScheduleRecords } from "../../agent/scheduling/cron/schedule_records.ts";
+import { tcpPort } from "../../agent/spec/ports.ts";
+import { ImageRecords } from "../../agent/storage/images/image_records.ts";
 import { AppFoldersSchema, AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { PurgeService } from "../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { TokenRecordSchema } from "../../proto/gen/hypercore/v1/token_pb.ts";
+import { FolderRecordSchema } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { until } from "../support/until.ts";
 import { clientOf, isolate, startNodes, untilRecordsAgree } from "./nodes.ts";
 
 Deno.test("remove --purge deletes all that an application owns, and nothing else", async (t) => {
@@ -27,7 +35,7 @@ Deno.test("remove --purge deletes all that an application owns, and nothing else
         await run(`volume create ${volume} --node n2`);
       }
     }
-    const mounts = volumes.map((source) => ({ type: "volume", source, target: `/${source}` }));
+    const mounts = volumes.map((source) => ({ type: "volume" as const, source, target: `/${source}` }));
     const health = { test: ["CMD", "true"] };
     const template = { imageRef: "web:1", memory: 64, health, constraints: ["node.name=n2"], mounts };
     const services = [{ name: "web", template, externalVolumes }];
@@ -181,4 +189,71 @@ Deno.test("remove --purge deletes all that an application owns, and nothing else
     assert(n1.running.records.get("secret/mail_key"));
     heal();
   });
+});
+
+Deno.test("the purge of a scope treats each kind of record as its row says", async () => {
+  await using cluster = await startNodes(["n1", "n2"], () => ({
+    isEnrolled: true,
+    cluster: { respawn: true },
+  }));
+  const [node] = cluster.nodes;
+  for (const { engine } of cluster.nodes) engine.onExec = withoutShell();
+  const { records, apiAddress, cluster: { membership: { self } } } = node.running;
+  const run = async (line: string) => {
+    const { code, out, err } = await runCli([...line.split(" "), "--api", `127.0.0.1:${apiAddress.port}`], {
+      stdin: new Blob(["value"]).stream(),
+    });
+    assert.equal(code, 0, out + err);
+    await untilRecordsAgree(cluster.nodes);
+  };
+  const keysWhere = (matches: (rules: KindRules) => boolean) =>
+    records.list("").map(({ key }) => key).filter((key) => matches(rulesOf(key)));
+  const isPurged = ({ atPurge }: KindRules) => atPurge !== "stays";
+
+  await run("spawn web:1 --name zoo-job --memory 64");
+  await until("the workload's request is stored", () => records.list("request/").length > 0);
+  await run("secret set zoo_key");
+  await run("spawn web:1 --name zoo-dump --memory 64 --volume zoo_db:/data --schedule @yearly");
+  const template = {
+    imageRef: "web:1",
+    memory: 64,
+    health: { test: ["CMD", "true"] },
+    constraints: ["node.name=n1"],
+    mounts: [{ type: "volume" as const, source: "zoo_db", target: "/db" }],
+  };
+  const application = { name: "zoo", services: [{ name: "web", template }] };
+  await Array.fromAsync(clientOf(node, AppService).deploy({ application }));
+  await Deno.mkdir(`${node.dataDir}/volumes/zoo_db/data`, { recursive: true });
+  await run("backup zoo");
+
+  // These records need real directories, images, API tokens, other machines or much time.
+  const { id: nodeId } = self, none = new Uint8Array();
+  const name = "hypercore.internal/zoo/web:latest";
+  await new ImageRecords(records).put({ name, digest: `sha256:${"1".repeat(64)}`, nodeId, nodeName: "n1" });
+  await new PortAccessRecords(records).put(tcpPort(5432), { owner: "zoo" });
+  await records.put(`schedule-run/${new ScheduleRecords(records).list()[0].id}`, none);
+  await records.put(
+    "folder/1@lost",
+    toBinary(FolderRecordSchema, create(FolderRecordSchema, { owner: "zoo" })),
+  );
+  const token = { name: "zoo", role: "read", scope: "zoo,zoo-*" } as const;
+  await records.put("api-token/1", toBinary(TokenRecordSchema, create(TokenRecordSchema, { token })));
+  await records.put("denied/lost", none);
+  for (const kind of ["app-hostnames", "app-images", "app-folders", "app-home"] as const) {
+    await records.put(`${kind}/zoo`, none);
+  }
+  for (const kind of ["home", "failback"] as const) await records.put(`${kind}/zoo@lost`, none);
+  for (const kind of ["content", "read-folder", "moved-away"] as const) {
+    await records.put(`${kind}/zoo/1`, none);
+  }
+  const neighbors = ["moved-away/zoom/1", "failback/zoom@lost"] as const;
+  for (const key of neighbors) await records.put(key, none);
+  const lacking = prefixesWhere(isPurged).filter((prefix) => records.list(prefix).length === 0);
+  assert.deepEqual(lacking, [], "give the scope a record of each of these kinds");
+  const ofCluster = keysWhere((rules) => !isPurged(rules));
+
+  await run("remove --purge --scope zoo,zoo-* --yes");
+  await until("the workload's request is deleted", () => records.list("request/").length === 0);
+  assert.deepEqual(keysWhere(isPurged).sort(), neighbors.toSorted());
+  assert.deepEqual(ofCluster.filter((key) => records.get(key) === undefined), []);
 });

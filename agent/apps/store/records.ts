@@ -8,7 +8,7 @@ import {
   AppRolloutSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
-import { prefixesWhere, type RecordKey } from "../../cluster/records/core/kinds.ts";
+import { applicationInKey, prefixesWhere, type RecordKey } from "../../cluster/records/core/kinds.ts";
 import type { Quota, QuotaLevel } from "../../cluster/records/core/quotas.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import { NO_VERSION, type RecordStore } from "../../cluster/records/records.ts";
@@ -99,12 +99,14 @@ export class AppRecords {
   }
 
   /**
-   * Deletes the host names, image versions and closed ports that were kept for the next deployment of a removed
-   * application.
+   * Deletes the records that outlive the removal of an application, such as the host names, image versions and
+   * closed ports for its next deployment.
    */
   async forgetRemoved(name: string): Promise<void> {
     for (const prefix of prefixesWhere(({ atPurge }) => atPurge === "deleted")) {
-      await this.#records.remove(prefix + name);
+      for (const { key } of this.#records.list(prefix + name)) {
+        if (applicationInKey(key) === name) await this.#records.remove(key);
+      }
     }
     await new PortAccessRecords(this.#records).removeWhere(({ owner, workloadId }) =>
       owner === name && workloadId === ""

@@ -12,6 +12,7 @@ import { hasChosenNode, nodeSetting } from "../../spec/directories.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { RecordKey } from "../../cluster/records/core/kinds.ts";
+import { DENIED_PREFIX } from "../../cluster/records/core/record.ts";
 
 const PREFIX = "read-folder/";
 /** How often the directories that workloads read are checked again, in milliseconds. */
@@ -94,8 +95,10 @@ export class ReadDirectories implements AsyncDisposable {
 
   async #forgetRemoved(): Promise<void> {
     const { nodeId, records, core, apps } = this.#options;
+    // A lost node cannot delete its records, so all other nodes do.
+    const isOwn = (writer: string) => writer === nodeId || records.get(DENIED_PREFIX + writer) !== undefined;
     const own = records.list(PREFIX).filter(({ key, version }) =>
-      version.writer === nodeId && !apps.names.has(key.split("/")[1])
+      isOwn(version.writer) && !apps.names.has(key.split("/")[1])
     );
     if (own.length === 0) return;
     const owners = new Set(

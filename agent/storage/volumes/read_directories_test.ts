@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { HomeTieSchema, VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { ReadDirectories, type ReadDirectoriesOptions } from "./read_directories.ts";
 
@@ -36,4 +38,25 @@ Deno.test("a node refuses an empty directory only if the workload has read files
   filled.n1 = [];
   await n1.note(request);
   await n2.require(request);
+});
+
+Deno.test("the record of a removed workload is deleted by its writer, or by others once that is lost", async () => {
+  const records = await memoryStore();
+  const { version } = await records.put("read-folder/gone/1", new Uint8Array());
+  await records.put("read-folder/shop/1", new Uint8Array());
+  using time = new FakeTime();
+  const remaining = async (nodeId: string) => {
+    const none = { list: () => [] }, apps = { names: new Set(["shop"]) };
+    const options = { nodeId, records, core: none, manager: none, apps, log: silentLog };
+    const directories = new ReadDirectories(fake<ReadDirectoriesOptions>(options));
+    directories.start();
+    await time.tick(30_000);
+    await directories[Symbol.asyncDispose]();
+    return records.list("read-folder/").map(({ key }) => key.split("/")[1]);
+  };
+  assert.deepEqual(await remaining("other"), ["gone", "shop"]);
+  assert.deepEqual(await remaining(version.writer), ["shop"]);
+  await records.put("read-folder/gone/1", new Uint8Array());
+  await records.put(`denied/${version.writer}`, new Uint8Array());
+  assert.deepEqual(await remaining("other"), ["shop"]);
 });

@@ -38,6 +38,8 @@ type Offsite = "omitted" | "overwrites" | "adds" | "custom";
  * - `trimmed`: the purge keeps only what describes the data that remains.
  * - `owned`: it is deleted with the object that it describes, such as a volume.
  * - `stays`: it belongs to the cluster.
+ *
+ * tests/cluster/purge_test.ts checks every row against the purge of a scope.
  */
 type AtPurge = "removed" | "deleted" | "trimmed" | "owned" | "stays";
 
@@ -86,10 +88,10 @@ const KINDS = {
   "app-home": row("applications", "refused", "kept", "overwrites", "trimmed"),
   "port-access": row("applications", "refused", "kept", "custom", "owned"),
   "folder": row("applications", "refused", "kept", "omitted", "owned"),
-  "read-folder": row("applications", "refused", "kept", "omitted", "owned"),
+  "read-folder": row("applications", "refused", "kept", "omitted", "deleted"),
   "home": row("applications", "refused", "kept", "omitted", "owned"),
-  "failback": row("applications", "refused", "kept", "omitted", "owned"),
-  "moved-away": row("applications", "refused", "kept", "omitted", "owned"),
+  "failback": row("applications", "refused", "kept", "omitted", "deleted"),
+  "moved-away": row("applications", "refused", "kept", "omitted", "deleted"),
   "name-owner": row("applications", "refused", "kept", "omitted", "stays"),
   "scope-purge": row("applications", "refused", "kept", "adds", "stays"),
   // Workloads and their data
@@ -144,7 +146,7 @@ export function prefixesWhere(matches: (rules: KindRules) => boolean): RecordKey
 
 /** Returns the name of the application in a record's key; undefined if the kind is not named after applications. */
 export function applicationInKey(key: string): string | undefined {
-  return ["removed", "deleted", "trimmed"].includes(rulesOf(key).atPurge) ? key.split("/")[1] : undefined;
+  return ["removed", "deleted", "trimmed"].includes(rulesOf(key).atPurge) ? key.split(/[/@]/)[1] : undefined;
 }
 
 function row(
