@@ -1,3 +1,4 @@
+import type { NodeView } from "../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
 
@@ -9,7 +10,7 @@ export interface KnownNode {
   id: string;
   name: string;
   isSelf: boolean;
-  life: string;
+  life: NodeView["status"];
   kind: string;
 }
 

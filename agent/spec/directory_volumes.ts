@@ -81,7 +81,7 @@ export function withManagedMounts(
 export function asBindMounts(request: VmSpawnRequest): VmSpawnRequest {
   const mounts = request.mounts.map((mount) =>
     mount.type === "volume" && isOfManagedDirectory(mount.source)
-      ? { ...mount, type: "bind", source: posix.join("/", mount.source, mount.subpath) }
+      ? { ...mount, type: "bind" as const, source: posix.join("/", mount.source, mount.subpath) }
       : mount
   );
   return { ...request, mounts };

@@ -7,7 +7,7 @@ const DIRECTORIES = [{ path: "/p/db", volume: "db" }, { path: "/p/up", volume: "
 
 Deno.test("mounts at, in and around managed directories see the files of their volumes", () => {
   const mounts = [["/p/db/conf", "/conf"], ["/p", "/app"], ["/other", "/app/up"]]
-    .map(([source, target]) => ({ type: "bind", source, target }));
+    .map(([source, target]) => ({ type: "bind" as const, source, target }));
   const managed = withManagedMounts(
     create(VmSpawnRequestSchema, { mounts, files: [{ target: "/conf" }] }),
     DIRECTORIES,

@@ -10,7 +10,8 @@ import {
   type FailoverFacts,
 } from "./failover.ts";
 
-const VOLUME = { type: "volume", source: "pg" }, DIRECTORY = { type: "bind", source: "/srv" };
+const VOLUME = { type: "volume" as const, source: "pg" },
+  DIRECTORY = { type: "bind" as const, source: "/srv" };
 const BACKED_UP = { mounts: [VOLUME], backup: { everySeconds: 60 } };
 const MIRRORED = { isMirrored: true };
 

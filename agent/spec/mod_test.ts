@@ -36,7 +36,7 @@ const context = { nodeName: "n1", reservedPorts: new Set([8000]) };
 const parse = (fields: Parameters<typeof request>[0]) => parseSpawn(request(fields), context);
 
 const mount = (fields: Partial<MountFields> = {}) => ({
-  type: "volume",
+  type: "volume" as const,
   source: "a",
   target: "/data",
   ...fields,
@@ -142,7 +142,7 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
     { mounts: [mount({ source: "../x" })] },
     /"..\/x" is not a valid volume name/,
   ],
-  ["a mount without a type", { mounts: [mount({ type: "" })] }, /unknown type ""/],
+  ["a mount without a type", { mounts: [mount({ type: "" as never })] }, /unknown type ""/],
   ["a mount at the root", { mounts: [mount({ target: "/" })] }, /nothing can be mounted at "\/"/],
   [
     "a mount below the root of another",

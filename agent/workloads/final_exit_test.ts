@@ -6,7 +6,7 @@ import { drain, request, settle, startManager } from "./testing.ts";
 type Fields = Exclude<Parameters<typeof request>[0], VmSpawnRequest | undefined>;
 
 const REPLICA = { application: "shop", service: "import", slot: 1, slotId: "shop.import/1" };
-const MIRRORED = { volumeCopies: 2, mounts: [{ type: "volume", source: "data", target: "/data" }] };
+const MIRRORED = { volumeCopies: 2, mounts: [{ type: "volume" as const, source: "data", target: "/data" }] };
 
 function replica(fields: Fields = {}): VmSpawnRequest {
   return request({ ports: {}, replica: { ...REPLICA, exitIsFinal: true }, ...fields });

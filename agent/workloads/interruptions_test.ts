@@ -58,7 +58,7 @@ Deno.test("a workload runs on if a restart cannot end its process", async () => 
   assert.deepEqual([workload.phase, workload.record.isHeld], ["running", false]);
 });
 
-const mounts = [{ type: "volume", source: "pg", target: "/data" }];
+const mounts = [{ type: "volume" as const, source: "pg", target: "/data" }];
 const { signal } = new AbortController();
 
 Deno.test("a suspended workload starts again whatever its restart policy is", async () => {

@@ -52,7 +52,7 @@ Deno.test("a database is found in the directory that PGDATA names, whatever its 
   });
   const { manager } = await startManager({ volumes });
   stack.use(manager);
-  const mounts = [{ type: "volume", source: "tables", target: "/srv" }];
+  const mounts = [{ type: "volume" as const, source: "tables", target: "/srv" }];
   const { id } = await manager.spawn(request({ ports: {}, env: ["PGDATA=/srv/18/main"], mounts }));
   assert.deepEqual(await manager.findDatabaseServers([id]), []);
   await Deno.mkdir(`${dir}/18/main`, { recursive: true });
@@ -68,7 +68,7 @@ Deno.test("a scheduled job shares the volumes that it borrows, but writes to no 
   });
   const { manager } = await startManager({ volumes });
   stack.use(manager);
-  const mount = { type: "volume", source: "tables", target: "/srv" };
+  const mount = { type: "volume" as const, source: "tables", target: "/srv" };
   const run = (readOnly: boolean, sharedWrites: string[] = []) => {
     const template = request({ ports: {}, restart: "no", mounts: [{ ...mount, readOnly }] });
     return manager.spawn(runRequest({ id: "0123456789ab", request: template, sharedWrites }, 0));

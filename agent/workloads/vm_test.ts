@@ -125,7 +125,7 @@ Deno.test("a VM that cannot be suspended is stopped, and says why", async () => 
 });
 
 Deno.test("a suspended VM keeps the leases of its volumes, whose end would kill it", async () => {
-  const mounts = [{ type: "volume", source: "data", target: "/data" }];
+  const mounts = [{ type: "volume" as const, source: "data", target: "/data" }];
   await using node = await startNode({ volumes: UNCHECKED_VOLUMES });
   node.engine.suspendBlocker = undefined;
   const { id } = await node.manager.spawn(request({ ...VM, sleepAfterMs: 1_000, mounts }));

@@ -1,4 +1,5 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Volume } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import type { StoredVolume, VolumeFilter } from "../../runtime/volumes/mod.ts";
 import type { Containment } from "../../runtime/volumes/node_paths.ts";
@@ -124,7 +125,7 @@ export interface MirrorStatus {
    * The method by which the volume's writes are replicated to its copies, and why that method was chosen.
    * Absent while the volume is not mounted.
    */
-  dataPath?: { kind: string; reason: string };
+  dataPath?: { kind: Volume["dataPath"]; reason: string };
 }
 
 /** A workload of this node that has volumes. */

@@ -7,7 +7,7 @@ import { workloadJson } from "./json.ts";
  * Maps a workload's status to Docker's container state. A sleeping workload still responds to requests, so it
  * counts as running.
  */
-const STATES: Readonly<Record<string, string>> = {
+const STATES: Partial<Record<WorkloadState["status"], string>> = {
   starting: "created",
   scheduled: "created",
   running: "running",

@@ -27,7 +27,7 @@ export function parseVolume(text: string): MountFields & { copies?: number; minC
   if (more.length > 0 || target === "") {
     throw new Error(`"${printable(text)}" is not NAME:/path or NAME:/path:ro`);
   }
-  const bind = /^[./]/.test(source) && { type: "bind", createSource: true };
+  const bind = /^[./]/.test(source) && { type: "bind" as const, createSource: true };
   const { own = [], others = [] } = Object.groupBy(
     options.split(","),
     (each) => !bind && /^((copies|min_copies|size)=|snapshots=true$)/.test(each) ? "own" : "others",
@@ -95,7 +95,7 @@ export function parseTmpfs(text: string): MountFields {
   if (more.length > 0) throw new Error("it must be /path or /path:size=SIZE");
   const mount = {
     ...NONE,
-    type: "tmpfs",
+    type: "tmpfs" as const,
     target: path.replace(/(.)\/+$/, "$1"),
     tmpfsOptions: [] as string[],
   };
@@ -116,7 +116,7 @@ export function parseMount(text: string): MountFields {
     const value = part.slice(key.length + 1);
     switch (key) {
       case "type":
-        mount.type = value;
+        mount.type = value as MountFields["type"]; // `checked` rejects other types.
         break;
       case "source":
       case "src":

@@ -55,7 +55,7 @@ async function deploy(token: string): Promise<void> {
     ports: { 80: Number(PORT) },
     domains: [`shop.${tenant}.example`],
     secretEnv: { API_KEY: secret },
-    mounts: [{ type: "volume", source: `${application}_data`, target: "/data" }],
+    mounts: [{ type: "volume" as const, source: `${application}_data`, target: "/data" }],
   };
   const request = { application: { name: application, services: [{ name: "web", template }] } };
   console.log("Deployed:", ...await finish(connect(AppService, token).deploy(request)));

@@ -169,7 +169,7 @@ const deploy = (fields: Fields) => {
   const services = [{ name: "web", template: Object.assign({ imageRef: "web:1" }, fields) }];
   return limited(DeployRequestSchema, { application: { name: "shop", services } });
 };
-const volume = (source: string) => ({ mounts: [{ type: "volume", source }] });
+const volume = (source: string) => ({ mounts: [{ type: "volume" as const, source }] });
 
 /** Fields that the scope permits, similar ones that it refuses, and the error. */
 const CASES: [Fields, Fields[], RegExp][] = [
@@ -227,7 +227,11 @@ const CASES: [Fields, Fields[], RegExp][] = [
     [volume("blog.shop"), volume("blog_shop"), volume("bank-shop_data")],
     /a volume must/,
   ],
-  [{ mounts: [{ type: "tmpfs" }] }, [{ mounts: [{ type: "bind", source: "shop" }] }], /no directories/],
+  [
+    { mounts: [{ type: "tmpfs" as const }] },
+    [{ mounts: [{ type: "bind" as const, source: "shop" }] }],
+    /no directories/,
+  ],
   [
     { networks: ["shop_a"] },
     [{ networks: ["shop-eu_a"] }, { networks: ["shop", "bank-shop_default"] }],

@@ -78,7 +78,7 @@ Deno.test("consent grants what it shows", async ({ step }) => {
     const request = {
       imageRef: "web:1",
       name: "shop",
-      mounts: [{ type: "bind", source: path, target: "/a" }],
+      mounts: [{ type: "bind" as const, source: path, target: "/a" }],
     };
     const cluster = clientOf(node, ClusterService), claim = { application: "shop" };
     await assert.rejects(cluster.spawn(request), /does not allow it/);

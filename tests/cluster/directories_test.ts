@@ -76,7 +76,7 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
     };
   }
   const directory = (path: string) => ({
-    mounts: [{ type: "bind", source: `${dir}/${path}`, target: "/data" }],
+    mounts: [{ type: "bind" as const, source: `${dir}/${path}`, target: "/data" }],
   });
   const db = (tag: string, more: JsonObject = {}) =>
     service("db", `db:${tag}`, { ...directory("db"), ...more });
@@ -96,7 +96,7 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
 
   await t.step("a folder that any node could create is used where it has files", async () => {
     const mounts = [{
-      type: "bind",
+      type: "bind" as const,
       source: `${dir}/media`,
       target: "/media",
       readOnly: true,
@@ -225,7 +225,7 @@ Deno.test("a removal reports all volumes, and keeps those that Docker Compose ke
   for (const image of ["db:1", "old:1"]) node.engine.declared.set(image, ["/declared"]);
   const apps = clientOf(node, AppService);
   const mounts = (...names: string[]) => ({
-    mounts: names.map((source, i) => ({ type: "volume", source, target: `/${i}` })),
+    mounts: names.map((source, i) => ({ type: "volume" as const, source, target: `/${i}` })),
   });
   const db = {
     ...service("db", "db:1", mounts("shop.data", "shop.db..cache", "shop_outer", "shop_pg", "other")),

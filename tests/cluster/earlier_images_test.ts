@@ -9,7 +9,7 @@ import { clientOf, NO_IMAGES, startNodes, untilRecordsAgree } from "./nodes.ts";
 const application = "shop";
 
 function shop(imageRef: string, env: string[] = []) {
-  const mounts = [{ type: "volume", source: "shop_db", target: "/data" }];
+  const mounts = [{ type: "volume" as const, source: "shop_db", target: "/data" }];
   const template = {
     imageRef,
     env,

@@ -148,7 +148,7 @@ Deno.test("an edit of a path that root's deploy does not copy is neither stored 
 
   const headers = { authorization: `Bearer ${(await cli("token create ops --role admin")).trim()}` };
   const sentMounts = [{
-    type: "bind",
+    type: "bind" as const,
     source: `${dir}/shop/users`,
     target: "/u",
     readOnly: true,

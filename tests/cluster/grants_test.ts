@@ -90,7 +90,7 @@ Deno.test("root's answer grants one application what its file needs", async ({ s
     assert.match(await other(services.proxy), /node allow app:home-2:docker-socket/);
     const api = clientOf(n1, ClusterService);
     await assert.rejects(api.spawn({ imageRef: "web:1", devices: ["/dev/full"] }), /node allow device:/);
-    const mounts = [{ type: "docker-socket", target: "/docker.sock" }];
+    const mounts = [{ type: "docker-socket" as const, target: "/docker.sock" }];
     await assert.rejects(api.spawn({ imageRef: "web:1", mounts }), /only the services of an application/);
   });
 
@@ -214,7 +214,7 @@ Deno.test("root's answer grants one application what its file needs", async ({ s
     for (const name of ["first", "second"]) write(`${dir}/${name}/file`, "");
     Deno.symlinkSync(`${dir}/first`, `${dir}/link`);
     await cli("node allow ~/first ~/second");
-    const mounts = [{ type: "bind", source: `${dir}/link`, target: "/data" }];
+    const mounts = [{ type: "bind" as const, source: `${dir}/link`, target: "/data" }];
     const { id } = await clientOf(n1, ClusterService).spawn({ imageRef: "web:1", node: "n1", mounts });
     const { pid } = await n1.engine.get(id);
     Deno.removeSync(`${dir}/link`);

@@ -73,7 +73,7 @@ Deno.test("after an interrupted move, a workload starts where its mirrored volum
     memory: 64,
     volumeCopies: 2,
     volumeMinCopies: 1,
-    mounts: [{ type: "volume", source: volume, target: "/data", sizeBytes: BigInt(MIN_COPY_BYTES) }],
+    mounts: [{ type: "volume" as const, source: volume, target: "/data", sizeBytes: BigInt(MIN_COPY_BYTES) }],
   });
   const files = () => `${from.dataDir}/volumes/${volume}/data`;
   const runsOn = async (machine: Machine) => {

@@ -8,7 +8,9 @@ import { clientOf, untilRecordsAgree } from "./nodes.ts";
 
 /** Returns a service with a volume of this name, if any. */
 function service(name: string, volume?: string) {
-  const mounts = volume === undefined ? [] : [{ type: "volume", source: `blog_${volume}`, target: "/data" }];
+  const mounts = volume === undefined
+    ? []
+    : [{ type: "volume" as const, source: `blog_${volume}`, target: "/data" }];
   const health = { test: ["CMD", "true"], startIntervalMs: 1_000 };
   return { name, template: { imageRef: "db:1", memory: 32, mounts, health } };
 }

@@ -22,7 +22,7 @@ Deno.test("node lost starts no workload on an empty volume until the loss is ack
   const requestFor = (source: string) => ({
     imageRef: "db:1",
     memory: 64,
-    mounts: [{ type: "volume", source, target: "/data" }],
+    mounts: [{ type: "volume" as const, source, target: "/data" }],
   });
   for (const { engine } of nodes) engine.onExec = withoutShell();
   const cordon = (cordoned: boolean) =>

@@ -76,7 +76,7 @@ export class MirroredShop implements AsyncDisposable {
   /** Deploys the application, or a like one with another `name`. Returns the warnings of the plan. */
   async deploy(imageRef = "db:1", name = "shop"): Promise<string[]> {
     const mounts = [{
-      type: "volume",
+      type: "volume" as const,
       source: `${name}_pg`,
       target: "/data",
       sizeBytes: BigInt(MIN_COPY_BYTES),

@@ -16,7 +16,7 @@ import { UnsyncedWriter } from "./unsynced_writer.ts";
 Deno.test("copies without enough nodes or their package are refused, and change nothing", async () => {
   await using cluster = await startNodes(["n1"]);
   const [node] = cluster.nodes, mirrors = clientOf(node, MirrorService);
-  const mounts = [{ type: "volume", source: "pg", target: "/data" }];
+  const mounts = [{ type: "volume" as const, source: "pg", target: "/data" }];
   const spawn = (volumeCopies: number) =>
     node.call("cluster.services.api.ClusterService/Spawn", {
       imageRef: "db:1",
@@ -165,7 +165,7 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
   });
 
   const workloads = clientOf(voter, ClusterService);
-  const mounts = [{ type: "volume", source: "notes", target: "/data", sizeBytes }];
+  const mounts = [{ type: "volume" as const, source: "notes", target: "/data", sizeBytes }];
   const spawn = () =>
     workloads.spawn({ imageRef: "db:1", memory: 64, node: voter.name, mounts, volumeCopies: 2 });
 
@@ -193,7 +193,7 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
   });
 
   await step("the copies of volume set outlast a workload that had asked for one", async () => {
-    const mounts = [{ type: "volume", source: "single", target: "/data" }];
+    const mounts = [{ type: "volume" as const, source: "single", target: "/data" }];
     const request = { imageRef: "db:1", memory: 64, node: voter.name, mounts, volumeCopies: 1 };
     const { id } = await workloads.spawn(request);
     await mirrors.set({ name: "single", copies: 2 });

@@ -83,7 +83,7 @@ Deno.test("the agent guards filled volumes, and nothing is merged", async ({ ste
     const template = {
       imageRef: "db:1",
       health: { test: ["CMD", "true"] },
-      mounts: [{ type: "volume", source: volume, target: "/a" }],
+      mounts: [{ type: "volume" as const, source: volume, target: "/a" }],
     };
     return Array.fromAsync(
       apps.deploy({ application: { name, sources, services: [{ name: "db", template }] } }, { headers }),

@@ -250,7 +250,7 @@ Deno.test("a pipeline needs only curl and a token with a scope", async ({ step }
 
 Deno.test("a printed request gets no empty volume in place of a shared one", async () => {
   const homes = { volumesSharedWith: () => [{ volume: "proxy_certs", dockerVolume: "certs" }] };
-  const services = [{ template: { mounts: [{ type: "volume", source: "certs" }] } }];
+  const services = [{ template: { mounts: [{ type: "volume" as const, source: "certs" }] } }];
   const request = create(DeployRequestSchema, { application: { name: "shop", services } });
   const events = appService(fake<AppServiceOptions>({ homes })).deploy(
     request,

@@ -10,7 +10,7 @@ const DECLARED: Readonly<Record<string, string[]>> = { "db:1": ["/data/"] };
 
 /** Returns a service that mounts each of the volumes at `/NAME`. */
 function service(name: string, volumes: string[], fields: MessageInitShape<typeof ServiceSchema> = {}) {
-  const mounts = volumes.map((source) => ({ type: "volume", source, target: `/${source}` }));
+  const mounts = volumes.map((source) => ({ type: "volume" as const, source, target: `/${source}` }));
   const template = { imageRef: `${name}:1`, memory: 64, health: { test: ["CMD", "true"] }, mounts };
   return { ...create(ServiceSchema, fields), name, template, $typeName: undefined };
 }

@@ -111,7 +111,7 @@ Deno.test("a volume with snapshots is a disk image that needs no other node", as
     const { mirrored } = primary.running;
     assert.deepEqual([await mirrored.addSnapshots(VOLUME), hasImage(register())], [false, false]);
 
-    const mounts = [{ type: "volume", source: "big", target: "/data" }];
+    const mounts = [{ type: "volume" as const, source: "big", target: "/data" }];
     const request = { imageRef: "db:1", mounts, constraints: [`node.name=${primary.name}`] };
     await clientOf(primary, ClusterService).spawn(request);
     Deno.mkdirSync(`${primary.dataDir}/volumes/big/data`, { recursive: true });

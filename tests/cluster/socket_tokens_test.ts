@@ -8,7 +8,7 @@ import { clientOf, fakeMachine, startNodes } from "./nodes.ts";
 
 const ROOT = "the-token-in-the-data-dir";
 const WEB = { imageRef: "web:1", health: { test: ["CMD", "true"] } };
-const SOCKET = { ...WEB, mounts: [{ type: "docker-socket", target: "/docker.sock" }] };
+const SOCKET = { ...WEB, mounts: [{ type: "docker-socket" as const, target: "/docker.sock" }] };
 
 const as = (token: string) => ({ headers: { authorization: `Bearer ${token}` } });
 

@@ -90,7 +90,7 @@ Deno.test("a scope is a tenant", async (t) => {
       memory: 64,
       health: { test: ["CMD", "true"] },
       constraints: ["node.name=n2"],
-      mounts: volumes.map((source) => ({ type: "volume", source, target: `/${source}` })),
+      mounts: volumes.map((source) => ({ type: "volume" as const, source, target: `/${source}` })),
       ports: { 80: 80 },
       domains: [`${name}.example.org`],
       labels: { team: "web" },
@@ -246,7 +246,7 @@ Deno.test("a scope is a tenant", async (t) => {
     async () => {
       const schedules = clientOf(n1, ScheduleService);
       const schedule = (name: string, imageRef: string, volumes: string[] = []) => {
-        const mounts = volumes.map((source) => ({ type: "volume", source, target: "/data" }));
+        const mounts = volumes.map((source) => ({ type: "volume" as const, source, target: "/data" }));
         return schedules.create(
           { cron: "0 3 1 1 *", request: { name, imageRef, memory: 64, mounts } },
           as(ADMIN),
@@ -412,7 +412,7 @@ Deno.test("a tenant on a single machine with an offsite target", async (t) => {
   const tenant = { headers: { authorization: `Bearer ${token}` } };
   const [apps, offsite] = [clientOf(node, AppService), clientOf(node, OffsiteService)];
   const deploy = async () => {
-    const mounts = [{ type: "volume", source: "acme_db", target: "/db" }];
+    const mounts = [{ type: "volume" as const, source: "acme_db", target: "/db" }];
     const template = { imageRef: "web:1", memory: 64, health: { test: ["CMD", "true"] }, mounts };
     await Array.fromAsync(
       apps.deploy({ application: { name: "acme", services: [{ name: "web", template }] } }, admin),

@@ -215,7 +215,7 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     for (const name of ["", "blog2", "shops"]) {
       await assert.rejects(ci.cluster.spawn({ imageRef: "web:1", name }), { code: 7, message: /"shop"/ });
     }
-    for (const [type, source] of [["volume", "blog"], ["volume", "shops"], ["bind", "/srv/shop"]]) {
+    for (const [type, source] of [["volume", "blog"], ["volume", "shops"], ["bind", "/srv/shop"]] as const) {
       const mounts = [{ type, source, target: "/data" }];
       const spawn = ci.cluster.spawn({ imageRef: "web:1", name: "shop-db", mounts });
       await assert.rejects(spawn, { code: 7, message: /Cannot mount/ });
@@ -317,7 +317,7 @@ Deno.test("each token can do what its role and scope say, on every node", async 
       const [name, fields] of [
         ["blog", {}],
         ["shop", { networks: ["blog_default"] }],
-        ["shop", { mounts: [{ type: "volume", source: "blog_data", target: "/data" }] }],
+        ["shop", { mounts: [{ type: "volume" as const, source: "blog_data", target: "/data" }] }],
         ["shop", { files: [{ record: "secret/blog", target: "/a" }] }],
         ["shop", { secretEnv: { KEY: "blog" } }],
       ] as const

@@ -36,7 +36,7 @@ Deno.test("VMs go to the nodes that can run them", async (t) => {
 
   await t.step("an update to a VM does not stop a replica whose node cannot run it", async () => {
     for (const { engine } of cluster.nodes) engine.onExec = withoutShell();
-    const mounts = [{ type: "volume", source: "shop_data", target: "/data" }];
+    const mounts = [{ type: "volume" as const, source: "shop_data", target: "/data" }];
     const deploy = (fields = {}) => {
       const template = { imageRef: "db:1", memory: 16, mounts, health: { test: ["CMD", "true"] }, ...fields };
       return Array.fromAsync(

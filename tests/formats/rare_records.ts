@@ -132,7 +132,7 @@ async function addDirectories(records: RecordStore, nodeId: string): Promise<voi
   const group = create(HomeGroupSchema, { name: "web", volumes: ["blog_data"], isAway: true });
   await homes.setGroups(home, [group]);
   await homes.setMovedAway({ home, group }, true);
-  const mounts = [{ type: "bind", source: "/srv/uploads", target: "/uploads", pinned: true }];
+  const mounts = [{ type: "bind" as const, source: "/srv/uploads", target: "/uploads", pinned: true }];
   await new DirectoryRecords(fake<DirectoryRecordsOptions>({ records }))
     .add(create(VmSpawnRequestSchema, { name: "uploader", mounts }), { id: nodeId, name: "n1" });
   const manager = fake<ReadDirectoriesOptions["manager"]>({

@@ -17,14 +17,14 @@ const REQUIRED = new Set(["ServiceRelease.service", "Service.template"]);
 const MESSAGE = /^export type (\w+) = Message<[^]*?^};$/gm;
 /** Matches a field of that type: its comment, its name in the .proto file, its name in TypeScript, and its type. */
 const FIELD =
-  /^ {2}\/\*\*\n((?: {3}\*.*\n)*?) {3}\* @generated from field: .* (\w+) = .*\n.*\n {2}(\w+)\??: (.*);$/gm;
+  /^ +\/\*\*\n((?: +\*.*\n)*?) +\* @generated from field: .* (\w+) = .*\n.*\n +(\w+)\??: (.*);$/gm;
 
 const files = new Map(Deno.args.map((path) => [path, Deno.readTextFileSync(path)]));
 /** The sentences that list values, by `Message.field`. */
 const lists = new Map<string, string>();
 for (const [code, message] of [...files.values()].join("").matchAll(MESSAGE)) {
   for (const [, comment, field, , type] of code.matchAll(FIELD)) {
-    const text = comment.replace(/\s*^ {3}\*/gm, "").replace(/\([^)]*\)/g, "");
+    const text = comment.replace(/\s*^ +\*/gm, "").replace(/\([^)]*\)/g, "");
     const list = /One of (.*?)\.(\s|$)/.exec(text)?.[1];
     if (type === "string" && list !== undefined) lists.set(`${message}.${field}`, list);
   }
@@ -39,7 +39,7 @@ for (const [path, code] of files) {
 function narrowFields(code: string, message: string): string {
   return code.replace(FIELD, (whole, _comment, field: string, name: string, type: string) => {
     const key = `${message}.${field}`,
-      declare = (type: string) => whole.replace(/.*$/, `  ${name}: ${type};`);
+      declare = (type: string) => whole.replace(/\w.*$/, `${name}: ${type};`);
     if (REQUIRED.has(key)) return declare(type.replace(" | undefined", ""));
     return lists.has(key) ? declare([...new Set(valuesOf(key)), "NewerValue"].join(" | ")) : whole;
   });

@@ -46,7 +46,7 @@ export async function followRollout(
 }
 
 /** The steps with which the move of a workload ends. */
-const LAST_STEPS: readonly string[] = ["moved", "stopped", "failed"];
+const LAST_STEPS: readonly MoveEvent["step"][] = ["moved", "stopped", "failed"];
 
 /**
  * Reports each step of a move or a drain, and returns once all workloads have moved. `titleOf` returns the

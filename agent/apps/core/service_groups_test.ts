@@ -5,7 +5,7 @@ import { joinProblem, tiedGroups, withBackups } from "./service_groups.ts";
 import { slotId } from "../../../runtime/volumes/generated_names.ts";
 
 function service(name: string, source: string, everySeconds?: number) {
-  const mounts = [{ type: "volume", source }];
+  const mounts = [{ type: "volume" as const, source }];
   const backup = everySeconds === undefined ? undefined : { everySeconds };
   return create(ServiceSchema, { name, template: { mounts }, declaredBackup: backup });
 }

@@ -17,7 +17,7 @@ function service(name: string, template: MessageInitShape<typeof VmSpawnRequestS
   });
 }
 
-const mounting = (source: string) => ({ mounts: [{ type: "volume", source, target: "/data" }] });
+const mounting = (source: string) => ({ mounts: [{ type: "volume" as const, source, target: "/data" }] });
 const GATEWAY = { extraHosts: ["host=host-gateway"] };
 
 /** The first `up` of root on n1. */

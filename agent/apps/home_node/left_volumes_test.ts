@@ -28,7 +28,7 @@ function movesFor(cluster: Cluster): string[] {
     voters: ["n1", "n2", "n3"].map((nodeId) => ({ nodeId })),
     mirroring: { wanted: 2, copies: nodes.map((nodeId) => ({ nodeId, isInSync: true })) },
   }));
-  const mountsOf = (names: string[]) => names.map((source) => ({ type: "volume", source }));
+  const mountsOf = (names: string[]) => names.map((source) => ({ type: "volume" as const, source }));
   const workload = { id: "old", status: user, sourceRequest: { mounts: mountsOf(["pg"]) } };
   const left = new LeftVolumes(fake<LeftVolumesOptions>({
     core: {

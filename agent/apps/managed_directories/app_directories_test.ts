@@ -5,11 +5,12 @@ import { fake } from "../../../tests/support/fake.ts";
 import { MAX_DIRECTORIES } from "../../spec/directory_volumes.ts";
 import { AppDirectories, type AppDirectoriesOptions, requireCurrentVolumes } from "./app_directories.ts";
 
-const VOLUME = { type: "volume", source: "shop.a" }, BIND = { type: "bind", source: "/a/b" };
+const VOLUME = { type: "volume" as const, source: "shop.a" },
+  BIND = { type: "bind" as const, source: "/a/b" };
 
 /** Returns the directories of an application that has converted /a, and whose current revisions have one mount each. */
 function directoriesOf(
-  mounts: typeof BIND[],
+  mounts: (typeof VOLUME | typeof BIND)[],
   { exists = true } = {},
 ): AppDirectories {
   const stored = create(AppFoldersSchema, {

@@ -18,6 +18,7 @@ import { placedMounts, type Proposal } from "./mount_rules.ts";
 import { guardsWith, nameOf } from "../core/present_data.ts";
 import { projectVolumeName } from "../../../runtime/volumes/generated_names.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 
 /** Maximum number of alternative sources that are remembered for a mount. The newest are kept. */
 const MAX_ALIASES = 8;
@@ -45,7 +46,7 @@ export function checkSources(
   require(texts.every(({ length }) => length <= MAX_PATH), "the source of a mount is too long");
   for (const { volume, kind } of copies) {
     const isOwn = kind === "docker" ||
-      (["project", "node"].includes(kind) && isDirectoryVolume(volume, application));
+      (isOneOf(kind, ["project", "node"]) && isDirectoryVolume(volume, application));
     require(
       isVolumeName(volume) && isOwn,
       `the copy "${volume.slice(0, 128)}" needs a volume of the application`,

@@ -7,7 +7,13 @@ import type { Workload } from "../../workloads/workload.ts";
 import { currentFiles, type CurrentFilesOptions, storeBeforeStart } from "./current_files.ts";
 
 Deno.test("a restart on the home node keeps the copy that it has just stored of a mounted path", async () => {
-  const bind = (target: string) => ({ type: "bind", source: target, target, readOnly: true, home: "n1" });
+  const bind = (target: string) => ({
+    type: "bind" as const,
+    source: target,
+    target,
+    readOnly: true,
+    home: "n1",
+  });
   const requestWith = (version: string) =>
     create(VmSpawnRequestSchema, {
       mounts: [bind("/mounted")],
@@ -37,7 +43,7 @@ Deno.test("a restart on the home node keeps the copy that it has just stored of 
 });
 
 Deno.test("a start warns of the edits that a stopped replica cannot get from an unreachable node", async () => {
-  const sentMounts = [{ type: "bind", source: "/shop/users", target: "/users", home: "n1" }];
+  const sentMounts = [{ type: "bind" as const, source: "/shop/users", target: "/users", home: "n1" }];
   const releases = ["stopped", "running"].map((name) =>
     create(ServiceReleaseSchema, {
       replicaIds: [name],

@@ -5,7 +5,7 @@ import { fake } from "../../../tests/support/fake.ts";
 import { checkMountRole, checkMounts, type StoredMounts } from "./token_mounts.ts";
 
 Deno.test("a token does not get a path of a former home node that root mounts on the new one", () => {
-  const mount = { type: "bind", source: "/srv/shop/conf", target: "/conf", readOnly: true };
+  const mount = { type: "bind" as const, source: "/srv/shop/conf", target: "/conf", readOnly: true };
   const folders = create(AppFoldersSchema, {
     home: { node: "n2", folder: "/srv/shop" },
     rootMounts: [{ service: "web", mount: { ...mount, home: "n2" } }],
@@ -21,7 +21,7 @@ Deno.test("a token does not get a path of a former home node that root mounts on
 
 Deno.test("only an administrator controls a service to which root's deployment has granted /", () => {
   const folders = create(AppFoldersSchema, { hasReservedPaths: true, trustsTokens: true });
-  const mounts = [{ type: "bind", source: "/", target: "/host", readOnly: true }];
+  const mounts = [{ type: "bind" as const, source: "/", target: "/host", readOnly: true }];
   const { template } = create(ServiceSchema, { template: { mounts } });
   const check = (role: "admin" | "operate") =>
     checkMountRole(template, { store: fake<StoredMounts>({}), folders, client: { name: "ci", role } });

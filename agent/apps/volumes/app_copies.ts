@@ -1,4 +1,5 @@
 import { create } from "@bufbuild/protobuf";
+import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ConvertVolumesRequestSchema } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import type { AppRevision, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { overlap } from "../../../runtime/lib/paths.ts";
@@ -28,7 +29,7 @@ import { desiredReplicas, slotIdOf } from "../core/situation.ts";
 import { storageNotes } from "../core/storage_notes.ts";
 import type { EarlyConversion } from "./early_conversions.ts";
 
-const STARTED = ["running", "sleeping", "stopped", "completed"];
+const STARTED: readonly WorkloadState["status"][] = ["running", "sleeping", "stopped", "completed"];
 
 export interface AppCopiesOptions {
   core: Pick<ClusterCore, "replicas">;
@@ -194,7 +195,7 @@ export class AppCopies {
       if (due === undefined) return [];
       const mounts = registers.map(({ name }, index) => {
         const sizeBytes = template.mounts.find(({ source }) => source === name)?.sizeBytes;
-        return { type: "volume", source: name, target: `/${index}`, sizeBytes, snapshots };
+        return { type: "volume" as const, source: name, target: `/${index}`, sizeBytes, snapshots };
       });
       return {
         nodeId: due.holder,

@@ -9,7 +9,7 @@ import { AppVolumes, type AppVolumesOptions } from "./app_volumes.ts";
 Deno.test("copies that were set aside are neither removed nor backed up with their application", () => {
   const declared = slotVolumeName(slotId({ application: "shop", service: "db", slot: 1 }), "/data");
   const own = ["shop.db..cache", "shop_pg", declared];
-  const mounts = own.slice(0, 2).map((source) => ({ type: "volume", source }));
+  const mounts = own.slice(0, 2).map((source) => ({ type: "volume" as const, source }));
   const revision = create(AppRevisionSchema, {
     services: [{ service: { name: "db", template: { mounts } }, replicaIds: ["a"] }],
   });

@@ -5,7 +5,7 @@ import { hasEnded } from "./instances.ts";
 import type { ListedInstance } from "./reads.ts";
 
 /** Describes a node that workloads are to leave, by `PendingMove.cause`. */
-const CAUSES: Readonly<Record<string, string>> = {
+const CAUSES: Partial<Record<PendingMove["cause"], string>> = {
   "drain": ", which is being drained",
   "failed-starts": ", where starts keep failing",
   "failing-volume": ", which cannot serve the volumes",

@@ -312,7 +312,7 @@ async function rotateKeys({ membership, enrolled, revocation }: AdminServiceOpti
     const members = [...membership.members().values()].filter(({ status }) => status === "alive").length;
     const answers = members - missing.length;
     const keys = [{ key: key.toBase64(), nodes: answers, primaryOn: answers }];
-    return { members, answers, errors: {}, step: "remove", keys };
+    return { members, answers, errors: {}, step: "remove" as const, keys };
   }
   const { step, result } = await membership.rotateKey(key);
   const primaryOn = step === "install" ? 0 : result.members;

@@ -5,7 +5,7 @@ import { checkPath } from "./path_access.ts";
 
 Deno.test("a mount over a file hides that file in backups from the role operate", () => {
   const volume = "shop.srv.shop--node";
-  const mount = { type: "volume", source: volume, subpath: "site", target: "/app", readOnly: true };
+  const mount = { type: "volume" as const, source: volume, subpath: "site", target: "/app", readOnly: true };
   const folders = create(AppFoldersSchema, {
     volumes: [{ path: "/srv/shop", volume }],
     rootMounts: [

@@ -7,9 +7,9 @@ import { findVolumePath } from "./volume_path.ts";
 
 const ID = "db0123456789", DECLARED = anonymousName(ID, "/var/lib");
 const MOUNTS = [
-  { type: "volume", source: "web", target: "/www" },
-  { type: "volume", source: "media", target: "/www/uploads", subpath: "shop" },
-  { type: "bind", source: "/srv/cache", target: "/www/cache" },
+  { type: "volume" as const, source: "web", target: "/www" },
+  { type: "volume" as const, source: "media", target: "/www/uploads", subpath: "shop" },
+  { type: "bind" as const, source: "/srv/cache", target: "/www/cache" },
 ];
 
 function find(place: string): string {

@@ -8,7 +8,10 @@ import { Snapshots, type SnapshotsOptions } from "./snapshots.ts";
 Deno.test("the volumes of a group share its outcome even if no workload mounts them", () => {
   const primaries = { html: "n1", logs: "n1", joining: "n2", other: "n1" };
   const registers = Object.entries(primaries).map(([name, holder]) => ({ id: name, name, holder }));
-  const sourceRequest = { replica: { service: "php" }, mounts: [{ type: "volume", source: "html" }] };
+  const sourceRequest = {
+    replica: { service: "php" },
+    mounts: [{ type: "volume" as const, source: "html" }],
+  };
   const workload = create(WorkloadStateSchema, { status: "running", sourceRequest });
   const { workloads } = new Snapshots(fake<SnapshotsOptions>({
     core: { nodes: () => [], list: () => [{ nodeId: "n1", workload }] },

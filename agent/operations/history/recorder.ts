@@ -1,6 +1,7 @@
 import { type StoredIncident, Visibility } from "../../../proto/gen/hypercore/v1/history_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import { type ClusterEventInit, SHUTDOWN_EVENT } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { HEARTBEAT_MS, MAX_UNNOTICED_MS } from "../../cluster/core/limits.ts";
@@ -231,7 +232,7 @@ export class Recorder implements Disposable {
     for (const incident of store.incidents()) {
       const isRecent = incident.endedAtMs === 0 && incident.startedAtMs >= heardMs - MAX_UNNOTICED_MS;
       if (
-        isRecent && ["node-down", "stalled"].includes(incident.kind) &&
+        isRecent && isOneOf(incident.kind, ["node-down", "stalled"]) &&
         incident.visibility === Visibility.FULL
       ) {
         store.putIncident({ ...incident, visibility });

@@ -2,6 +2,7 @@ import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { addCounts, MAX_SERVICES, noRequests, OTHER_SERVICES, type Proxy } from "../../proxy/mod.ts";
@@ -125,7 +126,7 @@ export class ServiceMetrics implements AsyncDisposable {
     const { manager, engine, log } = this.#options;
     const workload = manager.find(id);
     const counted = workload ? this.#follow(workload) : this.#workloads.get(id);
-    if (counted === undefined || !["exited", "sleeping", "stopped"].includes(type)) return;
+    if (counted === undefined || !isOneOf(type, ["exited", "sleeping", "stopped"])) return;
     if (workload === undefined) this.#workloads.delete(id);
     try {
       this.#countCpu(counted, await engine.metrics(id, { signal: this.#closing.signal }));

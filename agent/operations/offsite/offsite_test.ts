@@ -279,7 +279,9 @@ Deno.test("a workload is recovered without its anonymous volume from 0.5.0, and 
 });
 
 Deno.test("a recovery knows which volumes fail over together before their workloads exist", () => {
-  const mounting = (...names: string[]) => ({ mounts: names.map((source) => ({ type: "volume", source })) });
+  const mounting = (...names: string[]) => ({
+    mounts: names.map((source) => ({ type: "volume" as const, source })),
+  });
   const services = Object.entries({ db: mounting("a", "b"), dump: mounting("b", "c"), web: mounting() })
     .map(([name, template]) => ({ service: { name, template }, replicaIds: [name] }));
   const value = toBinary(AppRevisionSchema, create(AppRevisionSchema, { services }));

@@ -23,7 +23,7 @@ import { applicationOfRoot, recoverRecords, savedRecords } from "./saved_records
 type Options = Parameters<typeof recoverRecords>[1];
 
 Deno.test("a recovered service reads its copies, and still needs its written paths", async () => {
-  const bind = { type: "bind", home: "n1" };
+  const bind = { type: "bind" as const, home: "n1" };
   const mounts = [
     { ...bind, target: "/conf", readOnly: true },
     { ...bind, source: "/p/data", target: "/data" },

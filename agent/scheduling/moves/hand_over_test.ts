@@ -15,14 +15,14 @@ const REQUESTS = {
   replica: { replica: {} },
   adopted: {},
   spawned: {},
-  volume: { replica: {}, mounts: [{ type: "volume", source: "pg" }] },
-  folder: { replica: {}, mounts: [{ type: "bind", source: "/srv" }] },
+  volume: { replica: {}, mounts: [{ type: "volume" as const, source: "pg" }] },
+  folder: { replica: {}, mounts: [{ type: "bind" as const, source: "/srv" }] },
   named: { node: "n1" },
   constrained: { replica: {}, constraints: ["node.name=n1"] },
   once: { replica: {}, restart: "no" },
   job: { job: {} },
-  backedUp: { replica: {}, mounts: [{ type: "volume" }], backup: {} },
-  mirrored: { replica: {}, mounts: [{ type: "volume" }] },
+  backedUp: { replica: {}, mounts: [{ type: "volume" as const }], backup: {} },
+  mirrored: { replica: {}, mounts: [{ type: "volume" as const }] },
 };
 
 /** Hands over the workloads of n1. `move` receives the options of each attempt, and the states of the other nodes. */

@@ -1,5 +1,5 @@
 import { create } from "@bufbuild/protobuf";
-import { MountSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { MountSchema, type WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { allDone } from "../../../runtime/lib/async.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { Takeovers } from "../../storage/mirrors/takeovers.ts";
@@ -8,7 +8,7 @@ import type { Home } from "../../storage/volumes/home_node_records.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 
 /** Statuses of replicas that are not running and do not fail over. */
-const IDLE = ["stopped", "completed", "failed"];
+const IDLE: readonly WorkloadState["status"][] = ["stopped", "completed", "failed"];
 
 export interface IdleTakeoverOptions {
   nodeId: string;

@@ -24,7 +24,7 @@ Deno.test("a node is eligible only with the devices, files and capacity for a wh
   const verdict = async (...members: Parameters<typeof request>[0][]) =>
     (await eligibility.ofGroup(members.map((each) => request(each)), asked)).refusal ?? "fit";
   const mounting = (source: string) => ({
-    mounts: [{ type: "bind", source, target: "/files", createSource: true }],
+    mounts: [{ type: "bind" as const, source, target: "/files", createSource: true }],
   });
 
   assert.equal(await verdict(mounting("/srv/copied"), mounting("/srv/empty"), { cores: 5 }), "fit");

@@ -33,7 +33,7 @@ async function place({ nodes, replicas, silent, slow, failing = [], mounts, areS
   failing?: string[];
   /** Whether each is the only replica of its service. */
   areServices?: boolean;
-  mounts?: { type: string; source: string; target: string }[];
+  mounts?: { type: "volume"; source: string; target: string }[];
 }) {
   const members = new Map(Array.from({ length: nodes }, (_, i) => [`${i}`, member(`${i}`)]));
   const candidates = [...members.values()]
@@ -109,7 +109,7 @@ Deno.test("replicas that start together wait for a silent node once, not each in
 });
 
 Deno.test("replicas with data get offers of their own", async () => {
-  const mounts = [{ type: "volume", source: "data", target: "/data" }];
+  const mounts = [{ type: "volume" as const, source: "data", target: "/data" }];
   assert.equal((await place({ nodes: 4, replicas: 3, mounts })).offers, 12);
 });
 

@@ -132,7 +132,7 @@ export function guardsOf(directories: AppFolders, localMounts: readonly LocalMou
     if (origin === undefined || guardFor({ service, target }, directories.mounts) !== undefined) return [];
     const { volume } = origin;
     const mount = {
-      type: "volume",
+      type: "volume" as const,
       source: volume,
       subpath: pathBelow(path, origin.path),
       target,

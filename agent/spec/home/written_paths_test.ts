@@ -17,7 +17,7 @@ function service(
   } = {},
 ): Service {
   const parsed = mounts.map((mount) => mount.split(":")).map(([subpath, target, mode]) => (
-    { type: "volume", source: volume, subpath, target, readOnly: mode === "ro" }
+    { type: "volume" as const, source: volume, subpath, target, readOnly: mode === "ro" }
   ));
   return create(ServiceSchema, { ...fields, template: { imageRef, env, mounts: parsed } });
 }

@@ -124,7 +124,7 @@ Deno.test("a pulled image gets a spare if it can fail over and only one node has
     Object.assign(nodes[1].member.tags, tags);
     return (await after(0)).length;
   };
-  const volume = { mounts: [{ type: "volume", source: "pg" }] };
+  const volume = { mounts: [{ type: "volume" as const, source: "pg" }] };
   assert.equal(await count([{ replica: undefined }], { [TAG.respawn]: "1" }), 1);
   for (
     const kept of [{ runtime: { name: "vm" } }, { status: "stopped" as const }, { ...volume, backup: {} }]
@@ -166,7 +166,7 @@ Deno.test("a spare goes to another architecture only if no other node has the im
 });
 
 Deno.test("a few nodes keep a mounted image, also if a registry has the workload's own", async () => {
-  const mounts = [{ type: "image", source: "files@sent" }];
+  const mounts = [{ type: "image" as const, source: "files@sent" }];
   const { after } = await scene(8, [{ ...PULLED, mounts }]);
   const digests = (await after(0)).map((line) => line.split(" ")[1]);
   assert.deepEqual(digests.sort(), ["pulled", ...Array(IMAGE_HOLDERS).fill("sent")]);
@@ -184,7 +184,7 @@ Deno.test("several nodes keep only loaded images that can start without their no
     Object.assign(nodes[0].member.tags, tags);
     return (await after(0)).join();
   };
-  const volume = { mounts: [{ type: "volume", source: "pg" }] };
+  const volume = { mounts: [{ type: "volume" as const, source: "pg" }] };
   assert.equal(await kept({ ...REPLICA, imageDigest: "earlier" }), "n0 earlier");
   assert.equal(await kept({ ...REPLICA, ...volume, backup: {} }), "n0 loaded");
   assert.equal(await kept({ ...REPLICA, replica: undefined }, { [TAG.respawn]: "1" }), "n0 loaded");
@@ -193,7 +193,7 @@ Deno.test("several nodes keep only loaded images that can start without their no
     { replica: undefined },
     { node: "n0" },
     { restart: "no" },
-    { mounts: [{ type: "bind", source: "/srv" }] },
+    { mounts: [{ type: "bind" as const, source: "/srv" }] },
     volume,
   ];
   for (const other of others) assert.equal(await kept({ ...REPLICA, ...other }), "", JSON.stringify(other));
@@ -239,7 +239,7 @@ Deno.test("a node keeps images and signatures for the workloads that can fail ov
     const request = {
       imageRef: source,
       imageDigest: "pulled",
-      mounts: [{ type: "volume", source }],
+      mounts: [{ type: "volume" as const, source }],
       ...fields,
     };
     return {

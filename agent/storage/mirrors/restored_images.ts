@@ -3,6 +3,7 @@ import { allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { exists, writeAtomically } from "../../../runtime/lib/files.ts";
 import { guarded } from "../../../runtime/lib/guard.ts";
+import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { Primary } from "../../../runtime/mirror/contract.ts";
 import { isSameStamp } from "../../../runtime/mirror/stamp.ts";
@@ -279,7 +280,7 @@ export class RestoredImages implements ImageRestores {
     }; free space there`;
     if (roomBytes <= 0) return full;
     const state = await primary.check(ANSWER_MS);
-    if (["unmounted", "changing", "serving"].includes(state.kind)) return undefined;
+    if (isOneOf(state.kind, ["unmounted", "changing", "serving"])) return undefined;
     if (state.kind === "disk-failed") {
       return state.isFull ? full : `the disk of its node fails: ${state.reason}`;
     }

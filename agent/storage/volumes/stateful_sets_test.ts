@@ -8,7 +8,7 @@ function release(
   imageRef: string,
   { volumes = [name], imageDigest = "", replicaIds = [name], stopFirst = false } = {},
 ): ServiceRelease {
-  const mounts = volumes.map((source) => ({ type: "volume", source }));
+  const mounts = volumes.map((source) => ({ type: "volume" as const, source }));
   const service = { name, stopFirst, template: { imageRef, imageDigest, mounts } };
   return create(ServiceReleaseSchema, { service, replicaIds });
 }

@@ -119,7 +119,9 @@ Deno.test("the volume of a managed directory stays if its home ends during the r
   const name = "shop_data";
   const fill = (dir: string) => Deno.mkdir(`${dir}/data/rows`, { recursive: true });
   await volumes.create(name, { workload: "", target: "", fill });
-  const core = { nodes: () => [{ id: "n1", name: "n1", life: "live", kind: "hypercore", isSelf: false }] };
+  const core = {
+    nodes: () => [{ id: "n1", name: "n1", life: "live" as const, kind: "hypercore", isSelf: false }],
+  };
   const local = localVolumes({
     nodeId: "n1",
     nodeName: "n1",

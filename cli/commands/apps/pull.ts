@@ -1,5 +1,5 @@
 import { withDependencies } from "../../../agent/apps/core/releases.ts";
-import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { AppService, type PulledImage } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
@@ -10,7 +10,7 @@ import { consentParagraph, reviewConsent } from "./consent/review.ts";
 import { readProject, selectServices } from "./project/read_project.ts";
 import type { DeployOptions } from "./deployment/deployment.ts";
 
-const STATUS_TEXTS: Readonly<Record<string, string>> = {
+const STATUS_TEXTS: Partial<Record<PulledImage["status"], string>> = {
   pulled: "pulled; the next deploy uses it",
   current: "up to date",
   skipped: "skipped (the image is built, loaded, pinned by digest, or set to never be pulled)",
@@ -47,11 +47,11 @@ export async function pull(
     const action = `Cannot pull image "${image}"`;
     try {
       const { status, digest } = users.every(({ pullPolicy }) => pullPolicy === "never")
-        ? { status: "skipped", digest: "" }
+        ? { status: "skipped" as const, digest: "" }
         : await api.client(AppService).pull({ application, imageRef: image }, interrupt.callOptions);
       results.push({ image, status, digest });
       if (!options.json && !options.quiet && !io.isQuiet) {
-        await io.out(formatLines([`${image}: ${STATUS_TEXTS[status]}`]));
+        await io.out(formatLines([`${image}: ${STATUS_TEXTS[status] ?? status}`]));
       }
     } catch (error) {
       const failure = interrupt.error(action, () => apiError(action, api, error));

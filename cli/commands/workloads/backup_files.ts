@@ -27,7 +27,7 @@ import { findManagedPath } from "../volumes/paths.ts";
 import { type Copy, type CopyOptions, messages } from "./cp.ts";
 
 /** Suffix that marks each file type in a listing, as with `ls -F`. */
-const MARKS: Readonly<Record<string, string>> = { dir: "/", symlink: "@", fifo: "|" };
+const MARKS: Partial<Record<BackupFile["type"], string>> = { dir: "/", symlink: "@", fifo: "|" };
 
 /** The flags that select a backup. */
 export interface BackupChoice {

@@ -119,7 +119,7 @@ Deno.test("stop continues with the other workloads if one cannot be stopped", as
 });
 
 Deno.test("info reports when workloads of failed nodes are rescheduled", async () => {
-  const table: [rule: string, all: boolean, members: number, alive: number, text: RegExp][] = [
+  const table: [rule: "majority" | "any", all: boolean, members: number, alive: number, text: RegExp][] = [
     [
       "majority",
       false,

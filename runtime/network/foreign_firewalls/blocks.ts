@@ -1,14 +1,8 @@
+import type { FirewallBlock } from "../../../proto/gen/hypercore/v1/connectivity_pb.ts";
 import { INTERFACE_PREFIX } from "../interface_names.ts";
 import { type BaseChain, type Packet, type PredictedOutcome, predictedOutcomeIn } from "./chains.ts";
 import { type Connection, connectionsOf, examplesOf, packetsOf, type Ports, type Site } from "./needs.ts";
 import { forwardedVisitOf, visitOf, visitorsOf } from "./visitors.ts";
-
-/**
- * How certain it is that a firewall chain drops a kind of connection, least certain first. `possible`: the
- * chain may drop it. `some`: the chain drops it for some of the actual addresses. `all`: the chain drops it
- * for all addresses.
- */
-export const CERTAINTIES = ["possible", "some", "all"] as const;
 
 /**
  * A firewall chain of another program that drops a connection which the node needs. See the protobuf message
@@ -17,15 +11,15 @@ export const CERTAINTIES = ["possible", "some", "all"] as const;
 export interface Block extends Ports {
   need: string;
   isServer: boolean;
-  certainty: string;
-  tool: string;
+  certainty: FirewallBlock["certainty"];
+  tool: FirewallBlock["tool"];
   family: string;
   table: string;
   chain: string;
   hook: string;
-  manager: string;
+  manager: FirewallBlock["manager"];
   zone: string;
-  opening: string;
+  opening: FirewallBlock["opening"];
 }
 
 /** The firewall rules that other programs have installed on a machine. */
@@ -107,7 +101,7 @@ function chainKey({ tool, family, table, chain }: Block): string {
 function dropsOf(
   connection: Connection,
   base: BaseChain,
-): { packet: Packet; predicted: PredictedOutcome; certainty: string }[] {
+): { packet: Packet; predicted: PredictedOutcome; certainty: Block["certainty"] }[] {
   const dropped = (each: Connection) =>
     packetsOf(each).filter(({ hook }) => hook === base.hook)
       .map(({ packet }) => ({ packet, predicted: predictedOutcomeIn(base, packet) })).filter((
@@ -117,7 +111,7 @@ function dropsOf(
   if (general.length === 0) return [];
   const always = general.filter(({ predicted }) => !predicted.mayPass).map((drop) => ({
     ...drop,
-    certainty: "all",
+    certainty: "all" as const,
   }));
   if (always.length > 0) return always;
   return examplesOf(connection).flatMap(dropped).map((drop) => (
@@ -137,7 +131,7 @@ function isServer({ via }: Connection["client"]): boolean {
   return via !== undefined && !via[0].startsWith(`${INTERFACE_PREFIX}v`);
 }
 
-function openingOf({ iif: [iif], oif: [oif], state }: Packet): string {
+function openingOf({ iif: [iif], oif: [oif], state }: Packet): Block["opening"] {
   if (iif.startsWith(INTERFACE_PREFIX)) return "from-workloads";
   if (oif.startsWith(INTERFACE_PREFIX)) return "to-workloads";
   return state === "established" ? "replies" : "port";

@@ -22,7 +22,7 @@ function shop({ db, web }: { db: string; web: string }) {
       memory: 64,
       health: { test: ["CMD", "true"] },
       constraints: ["node.name=n1"],
-      mounts: [{ type: "volume", source: `shop_${name}`, target }],
+      mounts: [{ type: "volume" as const, source: `shop_${name}`, target }],
     },
   });
   return {

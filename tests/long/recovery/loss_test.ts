@@ -14,7 +14,7 @@ const ENROLLED = { isEnrolled: true, cluster: { key: KEY } };
 const BACKUP = { everySeconds: 3600, stores: 2 };
 
 function mountsOf(volume: string) {
-  return [{ type: "volume", source: volume, target: "/data" }];
+  return [{ type: "volume" as const, source: volume, target: "/data" }];
 }
 
 function spawn(via: TestNode, name: string, fields: Record<string, unknown> = {}) {

@@ -76,7 +76,7 @@ Deno.test("a purge of a scope deletes its offsite backups, also of volumes that 
 });
 
 async function deploy(node: TestNode, name: string, volumes: string[]): Promise<void> {
-  const mounts = volumes.map((source) => ({ type: "volume", source, target: `/${source}` }));
+  const mounts = volumes.map((source) => ({ type: "volume" as const, source, target: `/${source}` }));
   const health = { test: ["CMD", "true"] };
   const template = { imageRef: "web:1", memory: 64, health, constraints: ["node.name=n1"], mounts };
   const services = [{ name: "web", template }];

@@ -29,7 +29,7 @@ for (const names of [["n1"], ["n1", "n2"]]) {
         memory: 64,
         health: { test: ["CMD", "true"] },
         constraints: [`node.name=${name}`],
-        mounts: [{ type: "volume", source: `shop_${name}`, target: "/data" }],
+        mounts: [{ type: "volume" as const, source: `shop_${name}`, target: "/data" }],
       },
     }));
     const deploy = () =>

@@ -110,7 +110,7 @@ Deno.test("services that start together are spread, although one node has their 
     );
     const services = ["cb", "ab"].map((name) => {
       const mounts = [...name].map((each) => ({
-        type: "volume",
+        type: "volume" as const,
         source: `site_${each}`,
         target: `/${each}`,
         sizeBytes: BigInt(MIN_COPY_BYTES),

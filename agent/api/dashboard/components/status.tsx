@@ -1,9 +1,16 @@
-import type { WorkloadView } from "../../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import type { AppState, RevisionState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { NodeView, WorkloadView } from "../../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import type { Finding } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 
 /** Severity of a status, which determines its colour and mark. */
 export type Tone = "bad" | "warn" | "busy" | "good" | "idle";
 
-const TONES: Readonly<Record<string, Tone>> = {
+type State =
+  | (WorkloadView | NodeView | AppState | RevisionState | Finding)["status"]
+  | WorkloadView["health"]
+  | "cordoned";
+
+const TONES: Partial<Record<State, Tone>> = {
   // The following keys are statuses of workloads.
   running: "good",
   healthy: "good",
@@ -37,17 +44,18 @@ const TONES: Readonly<Record<string, Tone>> = {
 };
 
 /** Returns the status of a workload. For a running workload with a health check, this is the result of the check. */
-export function statusOf({ status, health }: Pick<WorkloadView, "status" | "health">): string {
+export function statusOf({ status, health }: Pick<WorkloadView, "status" | "health">): State {
   return status === "running" && health !== "" ? health : status;
 }
 
 /** Returns the severity of a status. */
-export function toneOf(status: string): Tone {
+export function toneOf(status: State): Tone {
   return TONES[status] ?? "idle";
 }
 
 /** A status in words with a coloured mark. */
-export function Status({ status, tone = toneOf(status) }: { status: string; tone?: Tone }) {
+export function Status(props: { status: State; tone?: undefined } | { status: string; tone: Tone }) {
+  const { status } = props, tone = props.tone === undefined ? toneOf(props.status) : props.tone;
   return <span class={`status ${tone}`}>{status.replaceAll("-", " ")}</span>;
 }
 

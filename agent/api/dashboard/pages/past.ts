@@ -59,12 +59,12 @@ export function episodesOf(incidents: readonly Incident[]): Episode[] {
   });
 }
 
-const OF_NODE: Readonly<Record<string, (node: string) => string>> = {
+const OF_NODE: Partial<Record<Incident["kind"], (node: string) => string>> = {
   "node-down": (node) => `${node} failed`,
   "node-shutdown": (node) => `${node} was shut down`,
   "agent-stopped": (node) => `The agent of ${node} was stopped`,
 };
-const OF_APPLICATION: Readonly<Record<string, string>> = {
+const OF_APPLICATION: Partial<Record<Incident["kind"], string>> = {
   "out-of-memory": "Out of memory",
   crash: "Crash",
   unhealthy: "Failed health check",

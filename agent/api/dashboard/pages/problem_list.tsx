@@ -1,12 +1,12 @@
 import { Fragment } from "preact";
 import { useState } from "preact/hooks";
 import { isOneOf } from "../../../../runtime/lib/one_of.ts";
-import type { Answers, Finding } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
+import type { Answer, Answers, Finding } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { groupSimilar } from "../../../../runtime/lib/wording/repeats.ts";
 import { afterSubject, type Cause, causesOf, sharedOf } from "../../../operations/check/list/grouping.ts";
 import { api } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
-import { statusOf, toneOf } from "../components/status.tsx";
+import { statusOf, type Tone, toneOf } from "../components/status.tsx";
 import { AgentText } from "../components/agent_text.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
 import { formatClock } from "../format.ts";
@@ -90,7 +90,7 @@ export function ProblemList({ cluster, application }: { cluster: Cluster; applic
 }
 
 /** Colour of each state in the summary. Any other state is shown as a warning. */
-const TONES: Record<string, string> = {
+const TONES: Partial<Record<Answer["state"], Tone>> = {
   running: "good",
   intact: "good",
   current: "good",

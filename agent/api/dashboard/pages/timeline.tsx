@@ -1,6 +1,7 @@
 import { Fragment } from "preact";
 import { useMemo, useState } from "preact/hooks";
 import type { ClusterEvent } from "../../../../proto/gen/hypercore/v1/cluster_event_pb.ts";
+import type { WorkloadEvent } from "../../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { AgentText } from "../components/agent_text.tsx";
 import { api } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
@@ -143,7 +144,9 @@ interface EventText {
   text: string;
 }
 
-const TONES: Readonly<Record<string, Tone>> = {
+type MemberChange = Extract<ClusterEvent["event"], { case: "member" }>["value"];
+
+const TONES: Partial<Record<MemberChange | WorkloadEvent["type"], Tone>> = {
   joined: "good",
   left: "idle",
   failed: "bad",

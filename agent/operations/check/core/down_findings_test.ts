@@ -8,7 +8,8 @@ import { downFindings } from "./down_findings.ts";
 
 type State = MessageInitShape<typeof WorkloadStateSchema>;
 
-const RUNNING = { status: "running" as const }, WITH_VOLUME = { mounts: [{ type: "volume", source: "pg" }] };
+const RUNNING = { status: "running" as const },
+  WITH_VOLUME = { mounts: [{ type: "volume" as const, source: "pg" }] };
 
 /** Returns the findings for a workload in this state: as the only replica of a service, and as a workload of `spawn`. */
 function textsOf(state: State, node: Partial<NodeFacts> = {}): string[] {

@@ -1,3 +1,4 @@
+import type { PendingMove } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { pendingMoveSentences, withPendingMoves } from "../../../cluster/core/pending_move_text.ts";
 import type { ListedInstance } from "../../../cluster/core/reads.ts";
@@ -30,7 +31,7 @@ export function moveFindings(instances: readonly ListedInstance[]): Finding[] {
   });
 }
 
-function remedyOf(cause: string, nodeName: string): string {
+function remedyOf(cause: PendingMove["cause"], nodeName: string): string {
   switch (cause) {
     case "drain":
       return `correct the cause and run "${commandLine`hypercore node drain ${nodeName}`}" again, ` +

@@ -4,7 +4,7 @@
  * @module
  */
 import { adviceFor } from "../../../../runtime/network/foreign_firewalls/advice.ts";
-import { type Block, CERTAINTIES } from "../../../../runtime/network/foreign_firewalls/blocks.ts";
+import type { Block } from "../../../../runtime/network/foreign_firewalls/blocks.ts";
 import { isForVisitors } from "../../../../runtime/network/foreign_firewalls/visitors.ts";
 import { MIRROR_PORTS } from "../../../../runtime/mirror/requirements.ts";
 import { NAME_SERVER_PORT } from "../../../../runtime/lib/hosts.ts";
@@ -174,7 +174,7 @@ function causesOf({ need, from, to, protocol, port }: Failure): Cause[] {
   const all = from === to || need === "tunnel"
     ? [...of(from), ...of(to)]
     : [...of(from, false), ...of(to, true)];
-  const sure = all.filter(([, { certainty }]) => certainty !== CERTAINTIES[0]);
+  const sure = all.filter(([, { certainty }]) => certainty !== "possible");
   return sure.length > 0 ? sure : all;
 }
 

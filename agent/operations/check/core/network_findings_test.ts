@@ -19,7 +19,7 @@ function block(fields: MessageInitShape<typeof FirewallBlockSchema> = {}) {
     chain: "input",
     hook: "input",
     opening: "port",
-  };
+  } as const;
   return Object.assign(
     create(FirewallBlockSchema, { ...MIRRORS, ...chain, lastPort: 7899, isServer: true, certainty: "all" }),
     fields,

@@ -107,7 +107,7 @@ export class Scene implements Snapshot {
     const request = create(VmSpawnRequestSchema, {
       imageRef: "web:1",
       memory: 256,
-      mounts: volumes.map(({ register }) => ({ type: "volume", source: register.name })),
+      mounts: volumes.map(({ register }) => ({ type: "volume" as const, source: register.name })),
       replica: service === undefined ? undefined : { application, service, slot: Number(slot) },
       ...fields as object,
     });

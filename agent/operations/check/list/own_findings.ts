@@ -16,7 +16,7 @@ export interface ReportFilter {
  * Topics of the health check's results that are about one application, and that reveal no more than
  * `hypercore apps` does.
  */
-const OF_APPLICATIONS = ["application", "replicas", "rollout"];
+const OF_APPLICATIONS: readonly Finding["topic"][] = ["application", "replicas", "rollout"];
 
 /**
  * Returns the part of the cluster's health report that a token with a limited scope may see: the problems of

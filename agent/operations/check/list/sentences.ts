@@ -11,7 +11,7 @@ import { afterSubject, sharedOf } from "./grouping.ts";
  * The topics of findings, grouped by the noun for their subject, such as "node". The subjects of all other
  * topics need no noun.
  */
-const TOPICS = {
+const TOPICS: Readonly<Record<string, readonly Finding["topic"][]>> = {
   node: [
     "node",
     "unreachable",

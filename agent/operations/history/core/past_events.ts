@@ -58,6 +58,8 @@ export function withoutReason(event: StoredEvent): StoredEvent {
   return event.kind === "note" ? { ...event, what: splitNote(event.what, event.publicLength).text } : event;
 }
 
+type MemberChange = Extract<ClusterEvent["event"], { case: "member" }>["value"];
+
 /** Converts a stored event back to a cluster event; the reverse of {@linkcode storedEvent}. */
 export function clusterEvent(stored: StoredEvent): ClusterEventInit {
   const { atMs, node, name, kind, what, id, detail } = stored;
@@ -67,7 +69,7 @@ export function clusterEvent(stored: StoredEvent): ClusterEventInit {
     return { ...head, event: { case: kind, value: { atMs: head.atMs, id, type, detail } } };
   }
   if (kind === "user") return { ...head, event: { case: kind, value: { name: what } } };
-  if (kind === "member") return { ...head, event: { case: kind, value: what } };
+  if (kind === "member") return { ...head, event: { case: kind, value: what as MemberChange } };
   return { ...head, event: { case: "note", value: what }, absence: absenceOf(stored) };
 }
 

@@ -18,7 +18,7 @@ const crashed = (crashes: number, more = {}) =>
     ...more,
   });
 const down = { kind: "node-down", sinceMs: 100_000 } as const;
-const volume = { mounts: [{ type: "volume", source: "shop_data", target: "/data" }] };
+const volume = { mounts: [{ type: "volume" as const, source: "shop_data", target: "/data" }] };
 
 Deno.test("an out-of-memory kill is one incident, even if its cause arrives late", () => {
   const witness = well().sees(10, { web: [crashed(1, { exitCode: 137 })] })

@@ -37,7 +37,7 @@ Deno.test("only nodes that are named and not alive are declared lost", () => {
 
 Deno.test("the plan warns that a share does not reject its old writer", () => {
   const scene = sceneWithout(3, "n1");
-  const share = { type: "share", source: "nfs://nas/films" };
+  const share = { type: "share" as const, source: "nfs://nas/films" };
   scene.run("media/writer.1", { mounts: [share] });
   scene.run("media/reader.1", { mounts: [{ ...share, readOnly: true }] });
   assert.match(planLoss(scene, ["n1"]).warnings.join(), /old instance of media\/writer.1; first turn .* off/);

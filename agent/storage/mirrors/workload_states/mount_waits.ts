@@ -1,3 +1,4 @@
+import { isOneOf } from "../../../../runtime/lib/one_of.ts";
 import { operationText } from "../../../../runtime/lib/wording/progress_text.ts";
 import { STATE_REASONS } from "../../../spec/state_reasons.ts";
 import type { Workload } from "../../../workloads/workload.ts";
@@ -35,7 +36,7 @@ export class MountWaits {
   #reasons(names: readonly string[]): Map<Workload, string> {
     const { manager, operations } = this.#context;
     const passes = operations.list()
-      .filter(({ volume, kind }) => names.includes(volume) && ["comparison", "catch-up"].includes(kind))
+      .filter(({ volume, kind }) => names.includes(volume) && isOneOf(kind, ["comparison", "catch-up"]))
       .sort((a, b) => (a.totalBytes - a.doneBytes) - (b.totalBytes - b.doneBytes));
     return new Map(passes.flatMap((pass) => {
       const reason = `${STATE_REASONS["awaits-copies"]} volume "${pass.volume}" are equal: ${

@@ -6,6 +6,7 @@
 
 import { basename } from "node:path";
 import { removeAll } from "../../../../runtime/lib/files.ts";
+import { isOneOf } from "../../../../runtime/lib/one_of.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
 import { type OpenedPath, openPath } from "../../../../runtime/trees/resolved_paths.ts";
 import type { BuildInput, ImageBuild } from "../../../compose/types.ts";
@@ -105,7 +106,7 @@ export class BuildInputs implements AsyncDisposable {
     let words = [...build.arguments];
     for (const [index, input] of inputs.entries()) {
       const opened = this.#opened.get(input)!;
-      const isDockerfile = ["dockerfile", "default-dockerfile", "ignore-file"].includes(input.role);
+      const isDockerfile = isOneOf(input.role, ["dockerfile", "default-dockerfile", "ignore-file"]);
       // Stage Dockerfiles and ignore files together, because builders look for the ignore file beside the
       // Dockerfile.
       const parent = `${directory}/${isDockerfile ? "dockerfile" : index}`;

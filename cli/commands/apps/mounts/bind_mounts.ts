@@ -17,6 +17,7 @@ import type { Note } from "../../../output/notes.ts";
 import type { Mounting } from "../deployment/deployment.ts";
 import { type Bind, bindsOf, isDeployed } from "./binds.ts";
 import { smallContent } from "../../../../agent/apps/stored_copies/path_contents.ts";
+import { isOneOf } from "../../../../runtime/lib/one_of.ts";
 import type { PathRow } from "./decide.ts";
 import { mayBeHere } from "./facts.ts";
 import { nodePathOf } from "./path_access.ts";
@@ -35,7 +36,7 @@ export interface Allowance {
  */
 export function rowsInPlace(rows: readonly PathRow[], { isInPlace }: Pick<Mounting, "isInPlace">): PathRow[] {
   return rows.filter(({ kind, facts }) =>
-    isInPlace && facts !== undefined && ["real", "covered"].includes(kind)
+    isInPlace && facts !== undefined && isOneOf(kind, ["real", "covered"])
   );
 }
 

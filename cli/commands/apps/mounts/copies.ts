@@ -27,6 +27,7 @@ import { shareCopies } from "../../../compose/volume_copies.ts";
 import { nodePathOf } from "./path_access.ts";
 import { isFileName } from "../../../compose/service/volumes.ts";
 import { MAX_CONTENT_BYTES } from "../../../../agent/apps/core/limits.ts";
+import { isOneOf } from "../../../../runtime/lib/one_of.ts";
 
 /** The copy of local files that replaces one of a service's bind mounts. */
 export interface CopiedMount {
@@ -138,7 +139,7 @@ export function accessesOfCopies(
     !project.localMounts.some((each) => each.path === path) ||
     rows.some((row) => row.kind === "real" && row.path === path);
   const read = rows.filter(({ kind, facts }) =>
-    ["sent", "filled"].includes(kind) && facts!.type !== "absent"
+    isOneOf(kind, ["sent", "filled"]) && facts!.type !== "absent"
   );
   const outside = read.filter(({ facts }) =>
     !project.ownsFolder || !isWithin(facts!.realPath, project.folder)
@@ -197,7 +198,7 @@ async function copyOf({ row, mount }: { row: PathRow; mount: PathMount }, planni
   const { project, rows } = planning;
   const { type, realPath } = row.facts!;
   const service = project.application.services.find(({ name }) => name === mount.service)!;
-  if (!["file", "folder", "absent"].includes(type)) throw new Error("it is neither a file nor a directory");
+  if (!isOneOf(type, ["file", "folder", "absent"])) throw new Error("it is neither a file nor a directory");
   if (
     type === "absent" && !service.template.mounts.find(({ target }) => target === mount.target)!.createSource
   ) {
@@ -218,7 +219,12 @@ async function copyOf({ row, mount }: { row: PathRow; mount: PathMount }, planni
   }
   if (outer.facts!.type === "file") return await seededFile({ ...seeded, target: mount.target }, planning);
   return {
-    mount: { type: "volume", source: volume, subpath: relative(seeded.path, realPath), noCopy: true },
+    mount: {
+      type: "volume" as const,
+      source: volume,
+      subpath: relative(seeded.path, realPath),
+      noCopy: true,
+    },
     seeded: service.isGlobal || outer.facts!.type === "absent" ? undefined : seeded,
   };
 }
@@ -239,7 +245,7 @@ async function sentCopy(
   images.set(path, image);
   return {
     image,
-    mount: { type: "image", source: `${image.name}@${image.digest}`, readOnly: true },
+    mount: { type: "image" as const, source: `${image.name}@${image.digest}`, readOnly: true },
   };
 }
 
@@ -252,7 +258,7 @@ async function seededFile(
   { target, ...seeded }: SeededPath & { target: string },
   { contents }: Planning,
 ): Promise<Copy> {
-  const mount = { type: "volume", source: seeded.volume, subpath: basename(seeded.label) };
+  const mount = { type: "volume" as const, source: seeded.volume, subpath: basename(seeded.label) };
   const small = await smallContent(seeded.path);
   if (small === undefined) return { mount: { ...mount, noCopy: true }, seeded };
   const { uid, gid, mode } = Deno.statSync(seeded.path);

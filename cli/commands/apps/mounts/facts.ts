@@ -25,6 +25,7 @@ import { printable } from "../../../output/mod.ts";
 import type { Mounting } from "../deployment/deployment.ts";
 import { type Bind, bindsOf } from "./binds.ts";
 import { entriesAt, isSmall } from "../../../../agent/apps/stored_copies/path_contents.ts";
+import { isOneOf } from "../../../../runtime/lib/one_of.ts";
 import type { PathFacts, PathMount } from "./decide.ts";
 import { excludedDirectories, includedDirectories } from "./exclusions.ts";
 import { rootAccess } from "../deployment/root.ts";
@@ -119,7 +120,7 @@ function inspect(
 ): PathFacts {
   const { realPath, links } = resolvePath(mounts[0].path);
   const type = typeOf(realPath, mounting);
-  const canBeCopied = mounts.every(({ isReadOnly }) => isReadOnly) && ["file", "folder"].includes(type) &&
+  const canBeCopied = mounts.every(({ isReadOnly }) => isReadOnly) && isOneOf(type, ["file", "folder"]) &&
     !isWrittenByOthers(realPath, mounting) && commonDirectory([realPath], mounting.excluded) === undefined &&
     (type === "file" || hasEntries(realPath));
   return { realPath, links, type, isSmall: canBeCopied && isSmall(realPath) };

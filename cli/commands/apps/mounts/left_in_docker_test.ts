@@ -23,7 +23,7 @@ function up(
   },
 ): Promise<void> {
   const dockerMigration = { node: "n1", nodeId: "1", leftVolumes: { shop_mail: path } };
-  const services = [{ name: "mail", template: { mounts: [{ type: "volume", source }] } }];
+  const services = [{ name: "mail", template: { mounts: [{ type: "volume" as const, source }] } }];
   const transport = createRouterTransport((router) =>
     router.service(VolumeService, { list: () => ({ volumes }) })
   );

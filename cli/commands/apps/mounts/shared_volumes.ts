@@ -86,7 +86,7 @@ export function useSharedVolumes(sharer: Sharer & Pick<Deployment, "options">): 
         Infinity,
       ));
     }
-    const bind = { type: "bind", source: join(shared.path, subpath), target, readOnly };
+    const bind = { type: "bind" as const, source: join(shared.path, subpath), target, readOnly };
     // In a migration from Docker, the shared volume is mounted at this host path only after all applications
     // have been validated. So allow the path to be missing for now.
     const createSource = sharer.options.fromDocker;

@@ -190,7 +190,7 @@ function summary(steps: readonly string[]): string {
 /** Maximum length of a setting's value in the text of a plan. */
 const MAX_VALUE_LENGTH = 60;
 /** Symbol and ANSI color for each action of a plan. Actions that are not listed are shown like updates. */
-const MARKS: Readonly<Record<string, readonly [mark: string, color: string]>> = {
+const MARKS: Partial<Record<ServiceChange["action"], readonly [mark: string, color: string]>> = {
   create: ["+", "32"],
   remove: ["-", "31"],
   keep: ["=", "2"],

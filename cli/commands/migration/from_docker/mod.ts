@@ -105,7 +105,7 @@ function reportCopies(copies: readonly VolumeCopy[], { project, options }: Deplo
       }),
     );
     if (target === undefined) continue;
-    const mount = { type: "volume", source: volume, target };
+    const mount = { type: "volume" as const, source: volume, target };
     sources.declared.push(create(GuardedMountSchema, { service: service.name, volume, mount }));
   }
 }

@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/beacon.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Message } from "@bufbuild/protobuf";
@@ -142,12 +143,12 @@ export type ListBeaconsResponse = Message<"hypercore.v1.ListBeaconsResponse"> & 
   beacons: BeaconView[];
 
   /**
-   * State of this node's connection to the beacon registry: "connected", "disconnected", or "standalone" if
-   * it uses no registry.
+   * State of this node's connection to the beacon registry. One of "connected", "disconnected", or "standalone"
+   * if it uses no registry.
    *
    * @generated from field: string registry = 2;
    */
-  registry: string;
+  registry: "connected" | "disconnected" | "standalone" | NewerValue;
 
   /**
    * Why the node is disconnected from the beacon registry, if it is.

@@ -39,7 +39,7 @@ export type ClusterEvent = Message<"hypercore.v1.ClusterEvent"> & {
      *
      * @generated from field: string member = 3;
      */
-    value: string;
+    value: "joined" | "left" | "failed" | "reaped" | "updated" | "shutting down" | NewerValue;
     case: "member";
   } | {
     /**

@@ -496,12 +496,12 @@ export type ManageKeysResponse = Message<"hypercore.v1.ManageKeysResponse"> & {
   keys: GossipKey[];
 
   /**
-   * For the operation "rotate": the last step that was attempted ("install", "use" or "remove"). The rotation
-   * is complete if this is "remove" and there are no errors.
+   * The last step that a rotation attempted. One of "install", "use" or "remove", or empty for another
+   * operation. The rotation is complete if this is "remove" and there are no errors.
    *
    * @generated from field: string step = 5;
    */
-  step: string;
+  step: "install" | "use" | "remove" | "" | NewerValue;
 };
 
 /**

@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/connectivity.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Message } from "@bufbuild/protobuf";
@@ -276,19 +277,19 @@ export type FirewallBlock = Message<"hypercore.v1.FirewallBlock"> & {
   isServer: boolean;
 
   /**
-   * "all" if the chain drops the connection for all addresses, "some" if it does so for one of the sample
-   * addresses, "possible" if the result depends on something unknown.
+   * One of "all" if the chain drops the connection for all addresses, "some" if it does so for one of the
+   * sample addresses, or "possible" if the result depends on something unknown.
    *
    * @generated from field: string certainty = 6;
    */
-  certainty: string;
+  certainty: "all" | "some" | "possible" | NewerValue;
 
   /**
-   * The firewall tool that installed the chain: "nft", "iptables-nft" or "iptables-legacy".
+   * The firewall tool that installed the chain. One of "nft", "iptables-nft" or "iptables-legacy".
    *
    * @generated from field: string tool = 7;
    */
-  tool: string;
+  tool: "nft" | "iptables-nft" | "iptables-legacy" | NewerValue;
 
   /**
    * Address family of the firewall chain: "ip", "ip6" or "inet".
@@ -313,12 +314,12 @@ export type FirewallBlock = Message<"hypercore.v1.FirewallBlock"> & {
   hook: string;
 
   /**
-   * The tool that loads the firewall chain at boot: "ufw", "firewalld" or "nftables.conf". Empty if that is
-   * unknown.
+   * The tool that loads the firewall chain at boot. One of "ufw", "firewalld" or "nftables.conf", or empty if
+   * that is unknown.
    *
    * @generated from field: string manager = 12;
    */
-  manager: string;
+  manager: "ufw" | "firewalld" | "nftables.conf" | "" | NewerValue;
 
   /**
    * If firewalld manages the chain: the zone, or empty for the default zone. If ufw manages the chain: "user"
@@ -329,12 +330,12 @@ export type FirewallBlock = Message<"hypercore.v1.FirewallBlock"> & {
   zone: string;
 
   /**
-   * The traffic that a new firewall rule must accept to fix the problem: "from-workloads" or "to-workloads"
-   * (on the agent's interfaces), "replies" or "port".
+   * The traffic that a new firewall rule must accept to fix the problem. One of "from-workloads" or
+   * "to-workloads" (on the agent's interfaces), "replies" or "port".
    *
    * @generated from field: string opening = 14;
    */
-  opening: string;
+  opening: "from-workloads" | "to-workloads" | "replies" | "port" | NewerValue;
 };
 
 /**

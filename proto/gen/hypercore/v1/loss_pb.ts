@@ -163,9 +163,12 @@ export const AnswersSchema: GenMessage<Answers> = /*@__PURE__*/
  */
 export type Answer = Message<"hypercore.v1.Answer"> & {
   /**
+   * One of "running", "down", "starting", "stopped", "intact", "lost", "restored", "current", "failing", "pending",
+   * "partial", "off", "unknown" or "none". `Answers` says which of them each question can have.
+   *
    * @generated from field: string state = 1;
    */
-  state: string;
+  state: "running" | "down" | "starting" | "stopped" | "intact" | "lost" | "restored" | "current" | "failing" | "pending" | "partial" | "off" | "unknown" | "none" | NewerValue;
 
   /**
    * One or more complete sentences.

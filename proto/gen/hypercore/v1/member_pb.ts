@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/member.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenEnum, GenFile, GenMessage } from "@bufbuild/protobuf/codegenv2";
 import { enumDesc, fileDesc, messageDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Record } from "./record_pb.ts";
@@ -444,12 +445,12 @@ export const EnrolRequestSchema: GenMessage<EnrolRequest> = /*@__PURE__*/
  */
 export type EnrolResponse = Message<"hypercore.v1.EnrolResponse"> & {
   /**
-   * Why the request was rejected: "version", "token", "identity", "denied", "clone" or "not-enrolled". Empty
-   * if it was granted.
+   * Why the request was rejected. One of "version", "token", "identity", "denied", "clone", "no-secret" or
+   * "not-enrolled", or empty if it was granted.
    *
    * @generated from field: string refusal = 1;
    */
-  refusal: string;
+  refusal: "version" | "token" | "identity" | "denied" | "clone" | "no-secret" | "not-enrolled" | "" | NewerValue;
 
   /**
    * @generated from field: string node_id = 2;

@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/node.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Message } from "@bufbuild/protobuf";
@@ -142,12 +143,12 @@ export type InfoResponse = Message<"hypercore.v1.InfoResponse"> & {
   clusterWorkloads: number;
 
   /**
-   * When this node reschedules the workloads of failed nodes: "majority" (only while it reaches a majority)
-   * or "any".
+   * When this node reschedules the workloads of failed nodes. One of "majority" (only while it reaches a
+   * majority) or "any".
    *
    * @generated from field: string respawn = 20;
    */
-  respawn: string;
+  respawn: "majority" | "any" | NewerValue;
 
   /**
    * Whether this node reschedules standalone workloads, and not only replicas of applications.

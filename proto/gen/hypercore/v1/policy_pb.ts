@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/policy.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { VmSpawnRequest } from "../../cluster/services/api/cluster_pb.ts";
@@ -49,11 +50,11 @@ export type GetPolicyResponse = Message<"hypercore.v1.GetPolicyResponse"> & {
   description: string;
 
   /**
-   * How the policy is applied: "enforce", or "permissive" if violations are only reported.
+   * How the policy is applied. One of "enforce", or "permissive" if violations are only reported.
    *
    * @generated from field: string mode = 4;
    */
-  mode: string;
+  mode: "enforce" | "permissive" | NewerValue;
 
   /**
    * Path of the policy file.
@@ -128,11 +129,11 @@ export type ExplainResponse = Message<"hypercore.v1.ExplainResponse"> & {
   name: string;
 
   /**
-   * The policy's mode: "enforce" or "permissive".
+   * The policy's mode. One of "enforce" or "permissive".
    *
    * @generated from field: string mode = 3;
    */
-  mode: string;
+  mode: "enforce" | "permissive" | NewerValue;
 
   /**
    * Rules that the request itself violates, regardless of the node. The request is rejected unless all these
@@ -300,11 +301,11 @@ export const NodeVerdictSchema: GenMessage<NodeVerdict> = /*@__PURE__*/
  */
 export type ScoreTerm = Message<"hypercore.v1.ScoreTerm"> & {
   /**
-   * Name of the scoring criterion: "latency", "price", "reputation", "queue", "spread" or "affinity".
+   * The scoring criterion. One of "latency", "price", "reputation", "queue", "spread" or "affinity".
    *
    * @generated from field: string name = 1;
    */
-  name: string;
+  name: "latency" | "price" | "reputation" | "queue" | "spread" | "affinity" | NewerValue;
 
   /**
    * Weight of this term in the score. The weights of a node's terms add up to 1.

@@ -183,12 +183,12 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
   hasDefaultMinimum: boolean;
 
   /**
-   * How writes reach the copies, and why: "one-trip" (the fastest, one network round trip per write),
-   * "two-trip" (slower) or "buffered". Empty if the volume is not mounted.
+   * How writes reach the copies, and why. One of "one-trip" (the fastest, one network round trip per write),
+   * "two-trip" (slower) or "buffered", or empty if the volume is not mounted.
    *
    * @generated from field: string data_path = 40;
    */
-  dataPath: string;
+  dataPath: "one-trip" | "two-trip" | "buffered" | "" | NewerValue;
 
   /**
    * @generated from field: string data_path_reason = 41;

@@ -32,7 +32,7 @@ export type SpawnEvent = Message<"hypercore.v1.SpawnEvent"> & {
     case: "pull";
   } | {
     /**
-     * The current step of the workload's start. One of "unpacking", "network" or "starting".
+     * The current step of the workload's start, for display: "unpacking", "network" or "starting".
      *
      * @generated from field: string step = 2;
      */
@@ -206,18 +206,18 @@ export const ReplacedMountSchema: GenMessage<ReplacedMount> = /*@__PURE__*/
  */
 export type VirtualMachine = Message<"hypercore.v1.VirtualMachine"> & {
   /**
-   * The virtual machine monitor: "qemu", "cloud-hypervisor" or "firecracker".
+   * The virtual machine monitor. One of "qemu", "cloud-hypervisor" or "firecracker".
    *
    * @generated from field: string provider = 1;
    */
-  provider: string;
+  provider: "qemu" | "cloud-hypervisor" | "firecracker" | NewerValue;
 
   /**
-   * How the virtual machine is run: "kvm" or "emulation".
+   * How the virtual machine is run. One of "kvm" or "emulation".
    *
    * @generated from field: string accelerator = 2;
    */
-  accelerator: string;
+  accelerator: "kvm" | "emulation" | NewerValue;
 
   /**
    * Release of the guest's kernel.

@@ -1484,12 +1484,12 @@ export const UlimitSchema: GenMessage<Ulimit> = /*@__PURE__*/
  */
 export type Mount = Message<"cluster.services.api.Mount"> & {
   /**
-   * "volume", "bind", "tmpfs", "share" (a network share), "docker-socket", or "image" for a large read-only
-   * path that a deployment has sent.
+   * One of "volume", "bind", "tmpfs", "share" (a network share), "docker-socket", "image" for a large
+   * read-only path that a deployment has sent, or "content" for a small one (only in a GuardedMount).
    *
    * @generated from field: string type = 1;
    */
-  type: string;
+  type: "volume" | "bind" | "tmpfs" | "share" | "docker-socket" | "image" | "content" | NewerValue;
 
   /**
    * Name of the volume, or absolute path of a directory or file on the node; NAME@DIGEST of an image; empty for tmpfs.
