@@ -14,7 +14,7 @@ import {
   UNKNOWN_MS,
   UNRECORDED_MS,
 } from "./limits.ts";
-import { begin, nextSteps, removalSteps } from "./next_steps.ts";
+import { begin, nextSteps, removalSteps, stillIsolated } from "./next_steps.ts";
 import { keptReplicas, partialRevision } from "./partial_revision.ts";
 import type { AppStep, Situation } from "./situation.ts";
 
@@ -232,6 +232,9 @@ export class AppsCore {
       ...begin(known, record.revision, nowMs),
       isWithheld: target.isWithheld,
       opensWith: (known ?? target).opensWith,
+      isolatedIds: known
+        ? stillIsolated(known, { target, instances, absentNodes: () => view.absentNodes() })
+        : [],
     };
     if (rollout.opensWith !== "") {
       if (view.rollout(rollout.opensWith)?.value.serving) {

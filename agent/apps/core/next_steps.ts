@@ -12,6 +12,7 @@ import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { isPartial, numberOf } from "../../cluster/core/revision_key.ts";
 import { joinedService, joinedWorkload } from "../../spec/namespaces.ts";
 import { failoverOf } from "../../spec/failover.ts";
+import { MAX_REPLICAS } from "../../spec/limits.ts";
 import { hasReason } from "../../spec/state_reasons.ts";
 import { replicasToStop } from "./changed_data.ts";
 import { nodesFor } from "./global_services.ts";
@@ -94,6 +95,22 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
     failures: isAbandoned ? withFailure(failures, before.revision, problem) : failures,
     changedAtMs: BigInt(nowMs),
   });
+}
+
+/**
+ * Returns the ids of the isolated replicas that the next rollout must keep off the private networks, because a
+ * node may still have them. A node whose workloads are unknown may have any, so the oldest are kept up to a limit.
+ */
+export function stillIsolated(
+  { phase, isolatedIds, servingIds }: AppRollout,
+  { target, instances, absentNodes }: Pick<Situation, "target" | "instances" | "absentNodes">,
+): string[] {
+  if (isolatedIds.length === 0) return [];
+  const wanted = [...desiredReplicas(target).map(({ id }) => id), ...phase === "rolling" ? [] : servingIds];
+  const absent = absentNodes();
+  const mayExist = (id: string) =>
+    instances.has(id) || absent.some(({ workloads }) => workloads?.some((each) => each.id === id) ?? true);
+  return isolatedIds.filter((id) => !wanted.includes(id) && mayExist(id)).slice(0, MAX_REPLICAS);
 }
 
 /**

@@ -113,6 +113,21 @@ Deno.test("the old replica of a dead machine is isolated before the new image st
   }
 });
 
+Deno.test("the old replica of a dead machine stays isolated in later rollouts, until that machine is back", () => {
+  const { bench, old, update } = withAbsentReplica({ isMachineUp: false, failsOver: false });
+  const { absentNodes } = bench;
+  bench.absentNodes = () => absentNodes.call(bench).map((node) => ({ ...node, workloads: [old.workload] }));
+  update("v2");
+  bench.check = () => assert(bench.latest!.value.isolatedIds.includes(old.workload.id));
+  update("v3");
+  assert.deepEqual([bench.phase, bench.running], ["done", ["db.1 v1", "web.1 v3"]]);
+  bench.check = () => {};
+  bench.down.clear();
+  bench.instances.delete(old.workload.id);
+  update("v4");
+  assert.deepEqual([bench.phase, bench.latest!.value.isolatedIds], ["done", []]);
+});
+
 Deno.test("an update does not wait for the dead machine's instance of a replica that has failed over", () => {
   const { bench, old, update } = withAbsentReplica({ isMachineUp: false, failsOver: true });
   // Once the replica is stopped on its new node, the dead node's last report is all that lists it.
