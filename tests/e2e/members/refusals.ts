@@ -8,6 +8,8 @@ export interface Refusal {
   code: 1 | 2;
   /** Matches the only line of standard error. */
   err: RegExp;
+  /** Matches the lines of a plan that come before that line. */
+  plan?: RegExp;
   /** Checks the standard output; absent means that it must be empty. */
   out?: (text: string) => void;
 }
@@ -27,12 +29,14 @@ export async function refuses(
   const before = await facts();
   for (let i = 0; i < refusals.length; i += AT_ONCE) {
     await Promise.all(
-      refusals.slice(i, i + AT_ONCE).map(async ({ args, code, err, out }) => {
+      refusals.slice(i, i + AT_ONCE).map(async ({ args, code, err, plan = /^/, out }) => {
         const outcome = await agent.cli(args);
         const what = `hypercore ${args.map((word) => word.slice(0, 60)).join(" ")}`;
         assert.equal(outcome.code, code, `${what}: ${outcome.err}`);
-        assert.match(outcome.err, /^hypercore: [^\n]+\n$/, what);
-        assert.match(outcome.err, err, `${what}: ${outcome.err}`);
+        assert.match(outcome.err, plan, `${what}: ${outcome.err}`);
+        const error = outcome.err.replace(plan, "");
+        assert.match(error, /^hypercore: [^\n]+\n$/, `${what}: ${outcome.err}`);
+        assert.match(error, err, `${what}: ${outcome.err}`);
         if (out === undefined) assert.equal(outcome.out, "", what);
         else out(outcome.out);
       }),

@@ -299,6 +299,7 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
         facts,
       );
       // These commands run one after the other, because a workload has only one move at a time.
+      const plan = /^note: web will move to .+\nnote: web will leave behind .+\n/;
       const moves: Refusal[] = [
         {
           args: ["move", "web", "--to", "n3", "--json"],
@@ -315,12 +316,14 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
           args: ["move", "web", "--to", "n2", "--json"],
           code: 1,
           err: says(unplaced(full)),
+          plan,
           out: stays("n2"),
         },
         {
           args: ["move", "web", "--json"],
           code: 1,
           err: says(unplaced(`n1: it is cordoned; ${full}`)),
+          plan,
           out: stays(""),
         },
       ];

@@ -226,7 +226,7 @@ async function startNotes({ old, root }: Story): Promise<void> {
 async function refuseGoingBack({ old, root }: Story): Promise<void> {
   for (const agent of old.cluster.agents) {
     const { code, err } = await old.install(agent, "old");
-    assert.match(err, /Cannot install .*it has format 4, and .* reads only up to 3/);
+    assert.match(err, /Cannot install .*it has format 5, and .* reads only up to 3/);
     assert.equal(code, 1);
   }
   await old.assertBuilds("new", "new", "new");
@@ -238,7 +238,7 @@ async function refuseGoingBack({ old, root }: Story): Promise<void> {
     { on, client: "old" },
   );
   await on.run();
-  assert.match(err, /it has format 4/);
+  assert.match(err, /it has format 5/);
   assert.notEqual(code, 0);
 }
 
