@@ -181,7 +181,7 @@ export interface ContainerEngine extends AsyncDisposable {
   removeLogs(isUnwanted: (log: ContainerLog) => boolean): Promise<void>;
   /** Deletes the layers that {@linkcode KEEP_DISK_LABEL} has kept, if `isUnwanted` returns true for their owner. */
   removeKeptDisks(isUnwanted: (owner: LogOwner) => boolean): Promise<void>;
-  /** Deletes the oldest of those layers until their disk has this much free. Returns whether any are left. */
+  /** Deletes the oldest expendable layers until their disk has this much free. Returns whether any are left. */
   freeKeptDisks(wanted: DiskAmount): Promise<boolean>;
   /**
    * Yields a container's log in chunks of complete lines. Only the last line and very long lines may be
@@ -237,6 +237,9 @@ export interface EngineHealth {
  * value is the name of the snapshot.
  */
 export const KEEP_DISK_LABEL = "hypercore.keep-disk-as";
+
+/** Label that allows a kept writable layer to be deleted early, if its disk is nearly full. Any value counts. */
+export const EXPENDABLE_DISK_LABEL = "hypercore.expendable-disk";
 
 /**
  * How long a writable layer is kept after the removal of a container with {@linkcode KEEP_DISK_LABEL}, in

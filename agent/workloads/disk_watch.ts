@@ -55,7 +55,7 @@ const TURN_MS = 5 * 60_000;
 /** Fraction of its disk limit at which a workload gets a warning. */
 const NEAR_LIMIT = 0.9;
 
-/** The kept files of replaced containers are deleted while less than this multiple of the reserve is free. */
+/** The kept files of moved containers are deleted while less than this multiple of the reserve is free. */
 const KEPT_FACTOR = 1.5;
 /**
  * How long a stop waits for one deletion of kept files, and how soon to look for them again if there were none, in
@@ -208,7 +208,7 @@ export class DiskWatch implements AsyncDisposable {
   }
 
   /**
-   * Starts deleting the oldest kept files of replaced containers if their disk is close to its reserve. Returns
+   * Starts deleting the oldest kept files of moved containers if their disk is close to its reserve. Returns
    * whether to wait for that before a workload is stopped.
    */
   #freeKeptDisks({ data, layers: { free, total } = data }: DiskLevels): boolean {

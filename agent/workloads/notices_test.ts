@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { workloadState } from "./convert.ts";
-import { KEEP_DISK_LABEL } from "../../runtime/engine.ts";
+import { EXPENDABLE_DISK_LABEL, KEEP_DISK_LABEL } from "../../runtime/engine.ts";
+import { MOVED } from "./stopper.ts";
 import { drain, request, settle, startManager } from "./testing.ts";
 
 Deno.test("an out-of-memory kill is reported with its cause", async () => {
@@ -78,4 +79,21 @@ Deno.test("a losing instance keeps its disk, and its last event names it", async
       `it runs on node n2; its disk is kept on this node until 1970-01-02T\\S+ as snapshot "${disk}"`,
     ),
   );
+});
+
+Deno.test("only a move leaves files that a full disk may delete, and its notice says so", async () => {
+  for (const [replaced, isExpendable] of [[MOVED, true], ["it runs on node n2", false]] as const) {
+    const { manager, engine, clock } = await startManager();
+    await using _manager = manager;
+    const workload = await manager.spawn(request());
+    const remove = engine.remove.bind(engine);
+    let labels = {};
+    engine.remove = async (...args) => {
+      ({ labels } = await engine.get(workload.id));
+      return remove(...args);
+    };
+    await drain(clock, manager.stop(workload.id, { replaced }));
+    assert.equal(EXPENDABLE_DISK_LABEL in labels, isExpendable);
+    assert.equal(workload.record.notice!.includes("fills up"), isExpendable);
+  }
 });

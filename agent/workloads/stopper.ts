@@ -1,4 +1,4 @@
-import { KEEP_DISK_LABEL, KEPT_DISK_MS } from "../../runtime/engine.ts";
+import { EXPENDABLE_DISK_LABEL, KEEP_DISK_LABEL, KEPT_DISK_MS } from "../../runtime/engine.ts";
 import { cannot, reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { planRestart } from "../spec/restart_policy.ts";
 import { STATE_REASONS } from "../spec/state_reasons.ts";
@@ -56,9 +56,12 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
   const disk = options.replaced !== undefined && workload.record.request.ttlSeconds === 0
     ? keptDiskName(id, workload.record.generation)
     : undefined;
+  // Only a move has a plan that warns of the files' loss. After a partition, nobody expects to lose them.
+  const isExpendable = options.replaced === MOVED;
   if (disk !== undefined) {
     const until = new Date(context.options.nowMs() + KEPT_DISK_MS).toISOString();
-    const notice = `${options.replaced}; its disk is kept on this node until ${until} as snapshot "${disk}"`;
+    const notice = `${options.replaced}; its disk is kept on this node until ${until} as snapshot "${disk}"` +
+      (isExpendable ? ", unless the node's disk fills up" : "");
     workload.record = { ...workload.record, notice };
   }
   workload.enter("stopping");
@@ -73,7 +76,7 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
         await ballast?.makeSpace("removal");
       }
       await Promise.all([
-        markStopping(context, workload, disk),
+        markStopping(context, workload, { disk, isExpendable }),
         context.drain(workload, { address, withinMs: options.graceMs }),
       ]);
       if (workload.record.givenTo !== undefined) await discardVolumes(context, workload);
@@ -109,11 +112,12 @@ function releaseDependencies({ options }: WorkloadContext, workload: Workload): 
 async function markStopping(
   { options }: WorkloadContext,
   { id, record }: Workload,
-  disk: string | undefined,
+  { disk, isExpendable }: { disk: string | undefined; isExpendable: boolean },
 ): Promise<void> {
   const labels = {
     ...stoppingLabels(record.notice),
     ...(disk !== undefined && { [KEEP_DISK_LABEL]: disk }),
+    ...(isExpendable && { [EXPENDABLE_DISK_LABEL]: "1" }),
   };
   try {
     await options.engine.setLabels(id, labels);

@@ -2,13 +2,13 @@ import { DEFAULT_CALL_TIMEOUT_MS, NO_TIMEOUT } from "../containerd/client.ts";
 import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
 import { retryWhileUnavailable } from "../containerd/retries.ts";
 import { LOG_OWNER_LABEL, type LogOwner, parseLogOwner } from "../contract/logs.ts";
-import { KEPT_DISK_MS } from "../engine.ts";
+import { EXPENDABLE_DISK_LABEL, KEPT_DISK_MS } from "../engine.ts";
 import type { DiskAmount } from "../kernel/disk_level.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type EngineContext, snapshotKey } from "./context.ts";
 import { ENGINE_PREFIX } from "./record.ts";
 
-/** Maximum number of kept disks (writable layers of removed containers) per node; the oldest are removed first. */
+/** Maximum number of kept disks (writable layers of removed containers) per node. */
 export const MAX_KEPT_DISKS = 256;
 
 /**
@@ -29,6 +29,7 @@ interface KeptDisk {
   name: string;
   expiresMs: number;
   owner: LogOwner;
+  isExpendable: boolean;
 }
 
 /**
@@ -39,7 +40,7 @@ interface KeptDisk {
 export async function keepDisk(
   context: DiskContext,
   id: string,
-  options: { name: string; nowMs: number; owner?: string },
+  options: { name: string; nowMs: number; owner?: string; isExpendable?: boolean },
 ): Promise<void> {
   const { client, snapshotter, absenceMs, log } = context;
   const { name, nowMs } = options;
@@ -47,6 +48,7 @@ export async function keepDisk(
   const labels = {
     [EXPIRY_LABEL]: String(nowMs + KEPT_DISK_MS),
     [LOG_OWNER_LABEL]: options.owner ?? "",
+    ...(options.isExpendable && { [EXPENDABLE_DISK_LABEL]: "1" }),
     // Protects the snapshot from containerd's garbage collection.
     "containerd.io/gc.root": new Date(nowMs).toISOString(),
   };
@@ -86,6 +88,8 @@ export async function removeKeptDisks(
 ): Promise<number> {
   const disks = await listKeptDisks(context);
   const wanted = disks.filter(({ expiresMs, owner }) => expiresMs > nowMs && !isUnwanted?.(owner));
+  // Beyond the limit, the expendable layers go first, and the oldest among them.
+  wanted.sort((a, b) => Number(b.isExpendable) - Number(a.isExpendable));
   const due = new Set(disks).difference(new Set(wanted.slice(-MAX_KEPT_DISKS)));
   for (const { name } of due) {
     await removeKeptDisk(context, name);
@@ -94,10 +98,10 @@ export async function removeKeptDisks(
   return due.size;
 }
 
-/** Removes the oldest kept writable layers until they have freed `needed`. Returns whether any are left. */
+/** Removes the oldest expendable layers until they have freed `needed`. Returns whether any are left. */
 export async function freeKeptDisks(context: DiskContext, needed: DiskAmount): Promise<boolean> {
   const { client, snapshotter, log } = context;
-  const disks = await listKeptDisks(context);
+  const disks = (await listKeptDisks(context)).filter(({ isExpendable }) => isExpendable);
   let { bytes, inodes } = needed, count = 0;
   for (const { name } of disks) {
     if (bytes <= 0 && inodes <= 0) break;
@@ -105,7 +109,7 @@ export async function freeKeptDisks(context: DiskContext, needed: DiskAmount): P
       client.snapshots.usage({ snapshotter, key: `${name}${LAYER_SUFFIX}` }),
     );
     await removeKeptDisk(context, name);
-    log.warn("deleted the kept files of a replaced container early, because the disk is nearly full", {
+    log.warn("deleted the kept files of a moved container early, because the disk is nearly full", {
       snapshot: name,
     });
     bytes -= Number(usage?.size ?? 0);
@@ -133,6 +137,7 @@ async function listKeptDisks({ client, snapshotter }: DiskContext): Promise<Kept
         name: name.slice(0, -LAYER_SUFFIX.length),
         expiresMs: Number(labels[EXPIRY_LABEL]),
         owner: parseLogOwner(labels[LOG_OWNER_LABEL]),
+        isExpendable: EXPENDABLE_DISK_LABEL in labels,
       });
     }
   }

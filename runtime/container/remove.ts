@@ -3,7 +3,7 @@ import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
 import { retryWhileUnavailable } from "../containerd/retries.ts";
 import { LOG_OWNER_LABEL } from "../contract/logs.ts";
-import { KEEP_DISK_LABEL, type RemoveOptions } from "../engine.ts";
+import { EXPENDABLE_DISK_LABEL, KEEP_DISK_LABEL, type RemoveOptions } from "../engine.ts";
 import { allDone } from "../lib/async.ts";
 import { cannot, RuntimeError } from "../lib/errors.ts";
 import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
@@ -80,7 +80,12 @@ export async function removeContainer(
       if (keptName !== undefined) await context.ownDisks.shrink(id);
       await context.ownDisks.release(id);
       if (keptName !== undefined) {
-        await keepDisk(context, id, { name: keptName, nowMs: Date.now(), owner: labels[LOG_OWNER_LABEL] });
+        await keepDisk(context, id, {
+          name: keptName,
+          nowMs: Date.now(),
+          owner: labels[LOG_OWNER_LABEL],
+          isExpendable: EXPENDABLE_DISK_LABEL in labels,
+        });
       } else if (container !== undefined && decodeRecord(container)?.options.diskBytes !== undefined) {
         // Delete the container's disk image now, to free its space at once. If the snapshot cannot be looked
         // up, skip this: removing the snapshot below deletes the image too, or reports the error.

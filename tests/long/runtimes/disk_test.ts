@@ -4,7 +4,7 @@ import { snapshotLayers } from "../../../runtime/oci/rootfs.ts";
 import { containerdVersions } from "../../support/containerd_versions.ts";
 import { snapshotKey } from "../../../runtime/container/context.ts";
 import { formatLogOwner, LOG_OWNER_LABEL } from "../../../runtime/contract/logs.ts";
-import { KEEP_DISK_LABEL, KEPT_DISK_MS } from "../../../runtime/engine.ts";
+import { EXPENDABLE_DISK_LABEL, KEEP_DISK_LABEL, KEPT_DISK_MS } from "../../../runtime/engine.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import {
   freeKeptDisks,
@@ -239,7 +239,7 @@ Deno.test("a node that needs space deletes the oldest kept disks, and no more th
     });
     dirs.push(snapshotLayers(mounts)![0]);
     await Deno.writeFile(`${dirs.at(-1)}/file`, new Uint8Array(1 << 20).fill(1));
-    await bench.engine.setLabels(id, { [KEEP_DISK_LABEL]: name });
+    await bench.engine.setLabels(id, { [KEEP_DISK_LABEL]: name, [EXPENDABLE_DISK_LABEL]: "1" });
     await bench.engine.remove(id, { graceMs: 0 });
   }
   assert.equal(await bench.engine.freeKeptDisks({ bytes: 0, inodes: 0 }), true);
