@@ -149,3 +149,18 @@ Deno.test("a change fails after a takeover that only the new primary's call has 
   await assert.rejects(late, REPLACED);
   assert.equal(node.mount.value.epoch, 1);
 });
+
+Deno.test("a trim that always fails does not keep a volume unmounted", async () => {
+  await using node = await unmountedPrimary({ isLeaving: false });
+  const { mount } = node, trims: unknown[] = [];
+  mount.journaling.options = () => Promise.resolve({ dataMode: "ordered", journaledPaths: [] });
+  mount.copy.primary.mount = (_peers, _identity, options) => {
+    trims.push(options?.trims);
+    return options?.trims ? Promise.reject(new Error("cannot punch a hole")) : Promise.resolve();
+  };
+  mount.copy.primary.bind = () => Promise.reject(new Error("it is mounted"));
+  mount.trimsNext = true;
+  for (let count = 0; count < 2; count++) await assert.rejects(mount.open(), /cannot punch a hole/);
+  await assert.rejects(mount.open(), /it is mounted/);
+  assert.deepEqual([trims, mount.trimsNext], [[true, true, false], false]);
+});

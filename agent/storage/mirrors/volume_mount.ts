@@ -57,6 +57,8 @@ const FULL_PASS_MS = 1_000;
  * milliseconds.
  */
 const SLOW_MIRROR_MS = 5_000;
+/** Number of failed mounts in a row after which a volume is mounted without giving space back. */
+const MAX_FAILED_TRIMS = 2;
 /** Delay before retrying a mount that failed because there were too few copies, in milliseconds. */
 const REMOUNT_MS = 3_000;
 /** Delay before retrying a mount that failed for lack of disk space, in milliseconds. */
@@ -118,6 +120,8 @@ export class VolumeMount {
    */
   #isUninterrupted = false;
   #hasAnnouncedFetch = false;
+  /** Number of mounts with {@linkcode trimsNext} that have failed since the last successful mount. */
+  #failedTrims = 0;
   /** See {@linkcode limitImage}. */
   #imageBytes = Infinity;
   /** Aborted when another copy becomes the primary. See {@linkcode endTerm}. */
@@ -857,10 +861,15 @@ export class VolumeMount {
   async #mountCopy(mirrors: readonly MirrorCopy[], identity: MountIdentity): Promise<void> {
     const term = this.#term.signal;
     const peers = mirrors.map((each) => this.peer(each));
-    const options = { ...await this.journaling.options(), trims: this.trimsNext };
+    const trims = this.trimsNext && this.#failedTrims < MAX_FAILED_TRIMS;
+    const options = { ...await this.journaling.options(), trims };
     term.throwIfAborted();
-    await this.copy.primary.mount(peers, identity, options);
-    if (options.trims && !this.copy.primary.hasSkippedTrim) this.trimsNext = false;
+    await this.copy.primary.mount(peers, identity, options).catch((error) => {
+      if (trims) this.#failedTrims++;
+      throw error;
+    });
+    this.#failedTrims = 0;
+    if (!trims || !this.copy.primary.hasSkippedTrim) this.trimsNext = false;
   }
 
   /**
