@@ -1,6 +1,6 @@
 import type { Allowlist } from "../../runtime/access/allowlist.ts";
 import { formatAddress, parseAddress } from "../../runtime/lib/ip_address.ts";
-import type { Log } from "../../runtime/lib/log.ts";
+import { type Log, onFailure } from "../../runtime/lib/log.ts";
 import { repeat } from "../../runtime/lib/repeat.ts";
 import type { HostNetwork } from "../../runtime/network/host_network.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
@@ -72,15 +72,12 @@ export class FirewallPorts {
    */
   follow(allowlist: Pick<Allowlist, "ports">): Disposable {
     this.#allowedPorts = allowlist.ports();
+    const onError = onFailure(this.#options.log).warn("cannot read which ports the node allows");
     return repeat(() => {
       const earlier = this.#allowedPorts;
-      try {
-        this.#allowedPorts = allowlist.ports();
-      } catch (error) {
-        this.#options.log.warn("cannot read which ports the node allows", { error: String(error) });
-      }
+      this.#allowedPorts = allowlist.ports();
       if (earlier.join() !== this.#allowedPorts.join()) this.#update();
-    }, { everyMs: ALLOWLIST_POLL_MS });
+    }, { everyMs: ALLOWLIST_POLL_MS, onError });
   }
 
   #update(): void {

@@ -12,7 +12,7 @@ import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
-import { type Loop, repeat } from "../../../runtime/lib/repeat.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { AppStore } from "../../apps/store/app_store.ts";
 import type { AppInventory } from "../../apps/inventory/mod.ts";
 import { MAX_BACKUP_VOLUMES } from "../../spec/backup_plan.ts";
@@ -114,7 +114,21 @@ export class Coordinator implements AsyncDisposable {
 
   /** Starts the periodic backups. */
   start(): void {
-    this.#polling = this.#poll().ended;
+    const { offsiteRecords, recordSync, scheduleClock, log } = this.#options;
+    const { signal } = this.#closing;
+    this.#polling = repeat(async () => {
+      const settings = offsiteRecords.settings();
+      if (
+        settings !== undefined && this.#isResponsible && !recordSync.isBehind && !this.#lock.isBusy("") &&
+        isDue(settings, { progress: offsiteRecords.progress(settings.target), nowMs: scheduleClock() })
+      ) await (await this.#tryOnce(signal)).saved;
+    }, {
+      // The regular backoff applies only once a failure has been stored, and storing it may have failed too.
+      pauseMs: ({ hasFailed }) => hasFailed ? BACKUP_RETRY_MS : POLL_MS,
+      startsNow: true,
+      onError: onFailure(log).warn("cannot make an offsite backup"),
+      signal,
+    }).ended;
   }
 
   /**
@@ -195,24 +209,6 @@ export class Coordinator implements AsyncDisposable {
       await attempt.saved.catch(() => {}); // the caller handles the error when it awaits `saved`
       return attempt;
     }, { signal });
-  }
-
-  #poll(): Loop {
-    const { offsiteRecords, recordSync, scheduleClock, log } = this.#options;
-    const { signal } = this.#closing;
-    return repeat(async () => {
-      const settings = offsiteRecords.settings();
-      if (
-        settings !== undefined && this.#isResponsible && !recordSync.isBehind && !this.#lock.isBusy("") &&
-        isDue(settings, { progress: offsiteRecords.progress(settings.target), nowMs: scheduleClock() })
-      ) await (await this.#tryOnce(signal)).saved;
-    }, {
-      // The regular backoff applies only once a failure has been stored, and storing it may have failed too.
-      pauseMs: ({ hasFailed }) => hasFailed ? BACKUP_RETRY_MS : POLL_MS,
-      startsNow: true,
-      onError: onFailure(log).warn("cannot make an offsite backup"),
-      signal,
-    });
   }
 
   async #attempt(

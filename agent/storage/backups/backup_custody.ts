@@ -1,7 +1,7 @@
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { type Loop, repeat } from "../../../runtime/lib/repeat.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { BackupRecords } from "./backup_records.ts";
@@ -43,7 +43,21 @@ export class BackupCustody implements AsyncDisposable {
 
   /** Starts checking the backups of this node's volumes periodically. */
   start(): void {
-    this.#polling = this.#poll().ended;
+    const { nodeId, backupRecords, volumeRecords, log } = this.#options;
+    const { signal } = this.#closing;
+    let isDone = true;
+    this.#polling = repeat(async () => {
+      isDone = true;
+      for (const { volume, nodeId: place } of backupRecords.places()) {
+        if (place !== nodeId || volumeRecords.get(volume)?.holder !== nodeId) continue;
+        if (!await this.share(volume)) isDone = false;
+      }
+    }, {
+      everyMs: ({ hasFailed }) => isDone && !hasFailed ? POLL_MS : RETRY_MS,
+      startsNow: true,
+      onError: onFailure(log).warn("cannot check which nodes store the backups"),
+      signal,
+    }).ended;
   }
 
   /**
@@ -57,24 +71,6 @@ export class BackupCustody implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort();
     await this.#polling;
-  }
-
-  #poll(): Loop {
-    const { nodeId, backupRecords, volumeRecords, log } = this.#options;
-    const { signal } = this.#closing;
-    let isDone = true;
-    return repeat(async () => {
-      isDone = true;
-      for (const { volume, nodeId: place } of backupRecords.places()) {
-        if (place !== nodeId || volumeRecords.get(volume)?.holder !== nodeId) continue;
-        if (!await this.share(volume)) isDone = false;
-      }
-    }, {
-      everyMs: ({ hasFailed }) => isDone && !hasFailed ? POLL_MS : RETRY_MS,
-      startsNow: true,
-      onError: onFailure(log).warn("cannot check which nodes store the backups"),
-      signal,
-    });
   }
 
   async #share(volume: string, signal: AbortSignal): Promise<boolean> {

@@ -44,7 +44,14 @@ export class ReadDirectories implements AsyncDisposable {
   }
 
   start(): void {
-    this.#loop = this.#run();
+    const { manager, log } = this.#options;
+    const onError = onFailure(log).warn(
+      "cannot remove the record of a directory that no workload reads any more",
+    );
+    this.#loop = repeat(async () => {
+      for (const { record } of manager.list()) await this.note(record.request);
+      await this.#forgetRemoved();
+    }, { everyMs: POLL_MS, onError });
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -80,17 +87,6 @@ export class ReadDirectories implements AsyncDisposable {
     } catch (error) {
       log.warn("cannot record the directories that a workload reads", { reason: reasonOf(error) });
     }
-  }
-
-  #run(): Loop {
-    const { manager, log } = this.#options;
-    const onError = onFailure(log).warn(
-      "cannot remove the record of a directory that no workload reads any more",
-    );
-    return repeat(async () => {
-      for (const { record } of manager.list()) await this.note(record.request);
-      await this.#forgetRemoved();
-    }, { everyMs: POLL_MS, onError });
   }
 
   async #forgetRemoved(): Promise<void> {

@@ -2,7 +2,7 @@ import { create } from "@bufbuild/protobuf";
 import { type BackupCatalog, BackupDamageSchema } from "../../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { cannot, reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
 import { type Log, onFailure } from "../../../../runtime/lib/log.ts";
-import { type Loop, repeat } from "../../../../runtime/lib/repeat.ts";
+import { repeat } from "../../../../runtime/lib/repeat.ts";
 import type { ClusterCore } from "../../../cluster/core/cluster_core.ts";
 import type { VolumeRecords } from "../../volumes/volume_records.ts";
 import type { BackupPlace, BackupRecords } from "../backup_records.ts";
@@ -76,7 +76,15 @@ export class Scrubber implements AsyncDisposable {
   }
 
   start(): void {
-    this.#polling = this.#poll().ended;
+    const { nowMs, log } = this.#options;
+    const { signal } = this.#closing;
+    let lastMs = nowMs() - ROUND_MS + FIRST_ROUND_MS;
+    const onError = onFailure(log).warn("cannot check the backups for damage");
+    this.#polling = repeat(async () => {
+      if (Math.abs(nowMs() - lastMs) < ROUND_MS) return;
+      lastMs = nowMs();
+      await this.round();
+    }, { everyMs: POLL_MS, startsNow: true, onError, signal }).ended;
   }
 
   /**
@@ -125,18 +133,6 @@ export class Scrubber implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort();
     await this.#polling;
-  }
-
-  #poll(): Loop {
-    const { nowMs, log } = this.#options;
-    const { signal } = this.#closing;
-    let lastMs = nowMs() - ROUND_MS + FIRST_ROUND_MS;
-    const onError = onFailure(log).warn("cannot check the backups for damage");
-    return repeat(async () => {
-      if (Math.abs(nowMs() - lastMs) < ROUND_MS) return;
-      lastMs = nowMs();
-      await this.round();
-    }, { everyMs: POLL_MS, startsNow: true, onError, signal });
   }
 
   async #scrub(place: BackupPlace): Promise<void> {
