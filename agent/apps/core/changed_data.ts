@@ -8,11 +8,10 @@
 import type { Mount, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppRevision, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
-import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { hasData, isPinned } from "../../spec/directories.ts";
 import { writeSameShare } from "../../spec/shares.ts";
 import { imageOf, isRecorded, isSameImage, type RunImage } from "./image_versions.ts";
-import { hasCompleted } from "./readiness.ts";
+import { hasCompleted, isCrashing } from "./readiness.ts";
 import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
 import { shareFiles, sharesMounts } from "./start_plan.ts";
 import { databasesIn, runsSideBySide } from "./update_order.ts";
@@ -79,8 +78,10 @@ export function replicasToStop(situation: Situation, partial: AppRevision): Desi
   ) => [each.replica.release.service.name, ...each.outdated]);
   const isHopeless = (step: string) => memory.failureOf(step)?.isFinal || memory.failureOf(step)?.hasRun;
   // The inquiry remembers which replicas were crashing, because it stops them.
+  const crashingIds = desiredReplicas(situation.target).filter((each) => isCrashing(situation, each))
+    .map(({ id }) => id);
   const crashes = (id: string) =>
-    isCrashing(instances.get(id)) || (rollout.inquiredIds.includes(id) && !rollout.pausedIds.includes(id));
+    crashingIds.includes(id) || (rollout.inquiredIds.includes(id) && !rollout.pausedIds.includes(id));
   const isBroken = (id: string) =>
     isStopped(id) || instances.get(id)?.workload.status === "failed" || crashes(id) ||
     (!instances.has(id) && [`pull ${id}`, `start ${id}`].some(isHopeless));
@@ -91,12 +92,6 @@ export function replicasToStop(situation: Situation, partial: AppRevision): Desi
     !rollout.servingIds.includes(id) && !hasCompleted(situation, id) &&
     (!instances.has(id) || crashes(id))
   );
-}
-
-/** Returns whether a replica waits for its restart after its program has exited. */
-function isCrashing(instance: ListedInstance | undefined): boolean {
-  return instance?.isLive === true && instance.workload.status === "backing-off" &&
-    instance.workload.exitReason !== "unhealthy";
 }
 
 /** Returns whether a new replica's program has started, or whether the cluster cannot rule that out. */

@@ -24,7 +24,7 @@ import { joinedService } from "../../spec/namespaces.ts";
 import { conflicts } from "../../scheduling/placement/uniqueness.ts";
 import { applicationAddresses } from "./addresses.ts";
 import { canWrite, dataChanges, shareDatabase } from "./changed_data.ts";
-import { failureOf, isReady, neverHealthy } from "./readiness.ts";
+import { failureOf, isCrashing, isReady, isSteady, neverHealthy } from "./readiness.ts";
 import { allDependencies } from "./releases.ts";
 import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
 import { shareData, shareFiles, sharesMounts } from "./start_plan.ts";
@@ -39,9 +39,10 @@ export function keptReplicas(situation: Situation): DesiredReplica[] {
 
 /** Returns the new replicas that are running with writable data, or were when their node last reported. */
 function runningWriters(situation: Situation): DesiredReplica[] {
-  return dataWriters(situation).filter(({ id }) => {
+  return dataWriters(situation).filter((replica) => {
+    const { id } = replica;
     const workload = situation.instances.get(id)?.workload;
-    if (workload === undefined || situation.isStopped(id)) return false;
+    if (workload === undefined || situation.isStopped(id) || isCrashing(situation, replica)) return false;
     const isFailingOver = workload.status === "starting" && workload.generation > 1n;
     // Count a replica as running while it is restarted after a failed health check. The agent stopped it, so
     // it has not crashed.
@@ -64,7 +65,7 @@ export function isUndecided(situation: Situation): boolean {
     const instance = instances.get(replica.id);
     // The node is still removing the container of a failed start.
     if (instance?.isLive && memory.failureOf(`start ${replica.id}`)?.hasRun) return true;
-    if (failureOf(situation, replica) !== undefined || isReady(situation, replica)) return false;
+    if (failureOf(situation, replica) !== undefined || isSteady(situation, replica)) return false;
     if (instance === undefined) {
       return memory.isBusy(`start ${replica.id}`) || memory.hasDone(`start ${replica.id}`);
     }

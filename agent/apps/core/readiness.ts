@@ -179,6 +179,39 @@ export function waitOf(situation: Situation, { dependsOn }: Service): Wait | und
   }
 }
 
+/** Returns whether a replica is ready and, if it has been restarted, has since stayed up for a while. */
+export function isSteady(situation: Situation, replica: DesiredReplica): boolean {
+  const { instances, memory, nowMs } = situation;
+  const instance = instances.get(replica.id);
+  return isReady(situation, replica) && (
+    !instance?.workload.restarts || hasCompleted(situation, replica.id) ||
+    memory.isUpFor(instance, MIN_UPTIME_MS, nowMs)
+  );
+}
+
+/**
+ * Returns whether a new replica has exited too often while no other service was starting. That holds during its
+ * further attempts too, even if they pass the health check, until one of them stays up.
+ */
+function keepsExiting(situation: Situation, { id, release }: DesiredReplica): boolean {
+  const { instances, memory, nowMs } = situation;
+  const instance = instances.get(id)!;
+  const { status, restarts } = instance.workload;
+  if (isOtherServiceStarting(situation, release.service.name)) return false;
+  const loneRestarts = restarts - memory.first(`alone ${id}`, restarts);
+  if (status === "backing-off") return loneRestarts >= MAX_LONE_RESTARTS;
+  return loneRestarts > MAX_LONE_RESTARTS &&
+    (status === "starting" || (status === "running" && !memory.isUpFor(instance, MIN_UPTIME_MS, nowMs)));
+}
+
+/** Returns whether a new replica waits for its restart after a crash, or is between two of many crashes. */
+export function isCrashing(situation: Situation, replica: DesiredReplica): boolean {
+  const instance = situation.instances.get(replica.id);
+  if (!instance?.isLive || instance.workload.exitReason === "unhealthy") return false;
+  const { status, restarts } = instance.workload;
+  return status === "backing-off" || (restarts > MAX_LONE_RESTARTS && keepsExiting(situation, replica));
+}
+
 /** Returns why a new replica has failed; undefined if it has not. */
 export function failureOf(situation: Situation, replica: DesiredReplica): string | undefined {
   const { instances, memory, nowMs, isStopped } = situation;
@@ -189,16 +222,13 @@ export function failureOf(situation: Situation, replica: DesiredReplica): string
     if (failure !== undefined && (failure.isFinal || failure.count >= MAX_STARTS)) return failure.reason;
   }
   const instance = instances.get(id);
-  if (instance === undefined || isReady(situation, replica)) return undefined;
+  if (instance === undefined || isSteady(situation, replica)) return undefined;
   const { status, restarts, health, healthReason } = instance.workload;
   if (status === "failed") return endOf(instance.workload);
-  const loneRestarts = isOtherServiceStarting(situation, service.name)
-    ? 0
-    : restarts - memory.first(`alone ${id}`, restarts);
-  const hasEndedAgain = status === "backing-off" && loneRestarts >= MAX_LONE_RESTARTS;
-  if ((restarts >= MAX_RESTARTS && !isRunning(instance.workload)) || hasEndedAgain) {
+  if (keepsExiting(situation, replica) || (restarts >= MAX_RESTARTS && !isRunning(instance.workload))) {
     return `it was restarted ${restarts} times: ${endOf(instance.workload)}`;
   }
+  if (isReady(situation, replica)) return undefined;
   if (
     health === "unhealthy" && !mayFailChecks(situation, instance.workload) &&
     !mayCreateData(situation, replica)

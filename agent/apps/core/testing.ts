@@ -56,6 +56,7 @@ export function servicesOf(services: Services): Service[] {
  *
  * - `exit`: fails at once, and is not restarted
  * - `crash`: exits after each start, and is restarted with backoff
+ * - `flaky`: like `crash`, but is healthy for a second after each start
  * - `needy`: crashes until the service "db" is healthy
  * - `sick`: fails its health checks
  * - `missing`: cannot be pulled
@@ -351,6 +352,12 @@ export class AppBench implements AppsView {
       set({ status: "backing-off", exitCode: 1, restarts });
       this.#after(1_000 * 2 ** restarts, () => run(restarts + 1));
     };
+    const flap = (restarts: number) => {
+      set({ status: "running", health: "healthy", restarts });
+      this.#after(1_000, () => set({ status: "backing-off", exitCode: 1, restarts }));
+      this.#after(1_000 + 1_000 * 2 ** restarts, () => flap(restarts + 1));
+    };
+    if (tag === "flaky") return this.#after(RUNNING_MS, () => flap(0));
     const startedAtMs = BigInt(this.nowMs + RUNNING_MS);
     const vote = () => {
       const hasQuorum = this.running.filter((name) => name.endsWith(" voter")).length > 1;

@@ -169,6 +169,26 @@ Deno.test("a rolling update whose first replicas already serve goes back as a wh
   assert.deepEqual(running, ["api.1 v1", "web.1 v1", "web.2 v1", "web.3 v1"]);
 });
 
+Deno.test("a replica that keeps crashing is left stopped soon, although each attempt is healthy at first", () => {
+  const site = (web: string, worker: string) => ({
+    db: DB,
+    web: { image: `web:${web}`, dependsOn: ON_DB },
+    worker: { image: `worker:${worker}`, dependsOn: ON_DB },
+  });
+  for (const [web, leftStopped] of [["crash", 2], ["slow", 1]] as const) {
+    const bench = begin([site("v1", "v1"), site(web, "flaky")], { footprints: {} });
+    bench.advance(20_000);
+    const worker = bench.replicas().find(({ workload }) =>
+      workload.sourceRequest!.imageRef === "worker:flaky"
+    );
+    assert.deepEqual(
+      [bench.phase, worker!.workload.status, bench.latest!.value.leftStoppedIds.length],
+      ["failed", "stopped", leftStopped],
+      web,
+    );
+  }
+});
+
 Deno.test("a replica on a dead node has no footprint", () => {
   const site = (tag: string) => ({ web: { image: `web:${tag}`, volume: "uploads" } });
   const bench = begin(versions(site, "slow"), { footprints: { "web:slow": UNTOUCHED } });
