@@ -56,8 +56,8 @@ export const DETAILS: Readonly<Record<string, readonly string[]>> = {
   "move": [
     "The workload gets a new container. The old node keeps the old container's files for a day, in a snapshot. To " +
     "mount it at /mnt, run `ctr -a /var/lib/hypercore/containerd.sock -n vistara snapshots mounts /mnt SNAPSHOT | sh` " +
-    "there as root. `snapshots ls` with the same options lists the snapshots, whose names have the workload's id. " +
-    "`hypercore node info` shows the node's socket and namespace.",
+    "there as root, and `umount /mnt` afterwards. The move's plan and `hypercore events -A --since 1d --until 0s` " +
+    "name the snapshot. `hypercore node info` shows the node's socket and namespace.",
   ],
   "node allow": [
     "The command needs root. The permissions for Docker's socket and for a network share need a running agent, " +

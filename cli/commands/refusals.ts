@@ -75,6 +75,7 @@ const FLAGS: Readonly<Record<string, Readonly<Record<string, string>>>> = {
     "--policy": 'leave it out to pull all images; "hypercore up" pulls the missing ones',
   },
   restart: { "--no-deps": "restart its replicas instead, such as SERVICE.1" },
+  rollback: { "--grant": "use --yes, which also allows an earlier image on later data" },
   rm: { "-a --all": "leave it out" },
   run: {
     "-p --publish -P --service-ports":

@@ -83,6 +83,7 @@ Deno.test("a refusal is a usage error that says what to do instead", async () =>
       ["--dry-run down", /--dry-run is not supported here: "hypercore up --dry-run"/],
       ["logs --index=2 web", /--index is not supported here: write SERVICE\.N/],
       ["rm -fav web", /-a is not supported here/],
+      ["rollback shop 1 --grant earlier-image", /--grant is not supported here: use --yes/],
       ["ps --all=false", /--all takes no value/],
       ["ps --format {{.Name}}", /Allowed choices are table, json/],
       ["ps --status up", /--status: it must be one of created, /],

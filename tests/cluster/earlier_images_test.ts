@@ -56,7 +56,7 @@ Deno.test("an earlier image starts on the data of a later one only with consent"
     const { event } = (await Array.fromAsync(apps.deploy(request))).at(-1)!;
     return event.case === "outcome" ? event.value.problem : undefined;
   };
-  const REFUSED = /"db" goes back to db:1 on data that db:\d may have changed/;
+  const REFUSED = /"db" would go back to db:1 on data that db:\d may have changed/;
 
   assert.equal(await deploy({ application: shop("db:1") }), "");
   await Deno.mkdir(`${node.dataDir}/volumes/shop_db/data`, { recursive: true });
@@ -101,7 +101,10 @@ Deno.test("an earlier image starts on the data of a later one only with consent"
     assert.match(await run("rollback shop", 1, "n"), REFUSED);
     assert.match(await run("rollback shop", 2), /accept the present data with --yes/);
     assert.match(await run("update shop/db --image db:1", 2), REFUSED);
-    assert.match(await run("update shop/db --image db:1 --yes", 2), /with --grant earlier-image/);
+    assert.match(
+      await run("update shop/db --image db:1 --yes", 2),
+      /with --grant earlier-image.*; --yes is not enough/,
+    );
     await assert.rejects(deploy({ application: shop("db:1") }), REFUSED);
     await assert.rejects(apps.run({ application: shop("db:1") }), REFUSED);
     const [{ event }] = await Array.fromAsync(apps.deploy({ application: shop("db:1"), dryRun: true }));
@@ -118,7 +121,7 @@ Deno.test("an earlier image starts on the data of a later one only with consent"
   await t.step("an answer, the flags and the field of the API give consent", async () => {
     const waysBack = [
       () => run("rollback shop", 0, "y"),
-      () => run("rollback shop --yes", 0),
+      async () => assert.match(await run("rollback shop --yes", 0), /warning: "db" goes back to db:1/),
       () => run("update shop/db --image db:1 --grant earlier-image", 0),
       () => deploy({ application: shop("db:1"), acceptsLaterData: true }),
     ];

@@ -340,7 +340,7 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
   });
 
   await step("up asks before it reverts the image of update, also after down", async () => {
-    await refused("up -d --yes", /web goes back to web:1 from web:2[^]*write web:2 into/);
+    await refused("up -d --yes", /web would go back to web:1 from web:2[^]*write web:2 into/);
     await refused("up -d", /Cannot deploy "shop": the deploy would revert an image/);
     await cli("down");
     await refused("up -d --yes", /nothing was changed/, { answer: "n" });

@@ -52,8 +52,8 @@ Deno.test("data gets a second writer only with consent, and a database never", a
     }
     assert.match(await cli("scale web=2", 1, typing("n")), /the services were not changed/);
     const events = clientOf(node, AppService).scale({ application: "shop", replicas: { web: 2 } });
-    await assert.rejects(Array.fromAsync(events), /allows_shared_writes/);
-    await cli("up --scale web=2 --dry-run");
+    await assert.rejects(Array.fromAsync(events), /allowsSharedWrites\). Otherwise, keep 1 replica/);
+    assert.match(await cli("up --scale web=2 --dry-run"), /warning: this change needs consent.*2 replicas/);
     assert.equal(await count("web:1"), 1);
   });
   await t.step("an answer or --yes consents for good, and readers need no consent", async () => {

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { PreviewService } from "../../proto/gen/hypercore/v1/preview_pb.ts";
 import { KEEP_DISK_LABEL } from "../../runtime/engine.ts";
 import { until } from "../support/until.ts";
 import { clientOf, startNodes } from "./nodes.ts";
@@ -38,6 +39,10 @@ Deno.test("a time to live holds on all nodes", async (t) => {
     await ok("node uncordon n1");
     const end = await ok("extend sandbox --ttl 2h");
     assert.match((await cli("move sandbox")).err, new RegExp(`it has a time to live .* expires at ${end}`));
+    const { warnings } = await clientOf(n1, PreviewService).drain({ node: "n2" });
+    assert.ok(
+      warnings.includes('the drain waits for sandbox; to end the wait, run "hypercore remove sandbox"'),
+    );
     const steps = clientOf(n1, ClusterAdminService).drain({ node: "n2" })[Symbol.asyncIterator]();
     const { value: first } = await steps.next();
     assert.deepEqual([first.id, first.step, first.detail.endsWith(end)], [id, "waiting", true]);

@@ -60,8 +60,16 @@ Deno.test("an update follows one rule for databases, volumes and start-first", a
     await write(3, UPLOADS);
     await cli("up");
     await write(4, { ...UPLOADS, ...START_FIRST });
-    assert.match(await cli("up", 2), /two versions of "web" would write to the same data in "\/uploads"/);
-    await cli("up --yes");
+    const plan = await cli("up --dry-run");
+    assert.match(plan, /warning: this change needs consent, which --yes gives: with start-first/);
+    assert.match(plan, /update_config\.order: start-first added/);
+    assert.doesNotMatch(plan, /parallelism/);
+    assert.match(
+      await cli("up", 2),
+      /two versions of "web" would write to the same data in "\/uploads".*--yes.*remove "order: start-first"/,
+    );
+    assert.doesNotMatch(await cli("up --yes"), /needs consent/);
+    assert.doesNotMatch(await cli("up --dry-run"), /needs consent/);
     await cli("update shop/web --image web:5");
     assert.deepEqual([beside.get("web:4"), beside.get("web:5")], [["web:3"], ["web:4"]]);
     await cli("scale shop/web=2");

@@ -174,11 +174,16 @@ export class ChangeApplier {
     Object.assign(revision, checked.order);
     // Ask for consent only after the nodes have looked for databases, for which no consent suffices. The
     // revision that a rollback restores has had its writers before.
-    revision.sharedWrites = acceptSharedWrites(revision, {
+    const { keys, risk } = acceptSharedWrites(revision, {
       before: current === undefined ? [] : servicesOf(current),
       isAccepted: Boolean(options.allowsSharedWrites || asked.isRollback),
       action: options.action,
     });
+    revision.sharedWrites = keys;
+    // A preview asks a question instead.
+    if (risk !== undefined && options.isDryRun && !options.isPreview) {
+      plan.warnings.push(`this change needs consent, which --yes gives: ${risk}`);
+    }
     revision.sharedData = sharedData;
     revision.plannedNodes = plannedNodes;
     revision.forcedOrders = forcedOrders;

@@ -65,7 +65,7 @@ export async function checkBorrowing(run: VmSpawnRequest, options: BorrowingOpti
     "That can corrupt the data, unless the programs are made for several writers";
   throw new MissingConsent(
     `${ACTION} without consent`,
-    `${risk}; if they are, add --yes (in the API, allows_shared_writes). ` +
+    `${risk}; if they are, add --yes (in the API, allowsSharedWrites). ` +
       'To only read a volume, add ":ro" to its mount',
     { tag: "shared-writes", explanation: `${risk}.` },
   );

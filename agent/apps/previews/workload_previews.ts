@@ -1,6 +1,7 @@
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { PreviewService } from "../../../proto/gen/hypercore/v1/preview_pb.ts";
 import { countOf } from "../../../runtime/lib/wording/amounts.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { nodeSuffix } from "../../../runtime/volumes/names.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
@@ -10,6 +11,7 @@ import { hasEnded } from "../../cluster/core/instances.ts";
 import type { ListedInstance, NodeSummary } from "../../cluster/core/reads.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
+import { staysUntilExpiry } from "../../spec/ttl.ts";
 import { isMirrored } from "../../storage/volumes/core/mirroring.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { keptDiskName } from "../../workloads/stopper.ts";
@@ -124,6 +126,7 @@ export function workloadPreviews(
           ...[...obstacles].flatMap(([reason, staying]) =>
             reason === undefined ? [] : sentence(staying, `will stay on ${node.name}: ${reason}`)
           ),
+          ...drainWait(others),
           ...[UNUSED, NO_OTHER_COPY].flatMap((reason) => aboutVolumes(reason, reason)),
         ],
       };
@@ -181,6 +184,14 @@ function filesLeftBehind(moving: readonly ListedInstance[]): string[] {
   const kept = `${nodeName} keeps them for a day in ${place}, unless its disk fills up; ` +
     '"hypercore help move" says how to read them';
   return [...sentence(lasting, `${files}. ${kept}`), ...deleted];
+}
+
+/** Says which workloads a drain waits for, and how to end the wait. */
+function drainWait(instances: readonly ListedInstance[]): string[] {
+  const names = instances.filter(({ workload }) => staysUntilExpiry(workload.sourceRequest)).map(nameOf);
+  if (names.length === 0) return [];
+  const remove = commandLine`hypercore remove ${names.length > 1 ? "ID" : names[0]}`;
+  return [`the drain waits for ${someOf(names)}; to end the wait, run "${remove}"`];
 }
 
 /** Returns a sentence with the workloads as its subject, or none if there are no workloads. */

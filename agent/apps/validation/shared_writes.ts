@@ -54,17 +54,18 @@ export function sharedWriteKeys(service: Service): string[] {
 /**
  * Returns a new revision's `shared_writes`: the inherited consents, and those that its replicas and `start-first`
  * need. Throws `precondition` with the tag "shared-writes" if data would get a second writer that is neither
- * declared nor accepted. `before` are the services before the change.
+ * declared nor accepted. `before` are the services before the change. `risk` describes what is newly accepted.
  */
 export function acceptSharedWrites(
   revision: AppRevision,
   { before, isAccepted, action }: { before: readonly Service[]; isAccepted: boolean; action: string },
-): string[] {
+): { keys: string[]; risk?: string } {
   const known = [
     ...revision.sharedWrites,
     ...before.filter((each) => replicaCount(each) > 1).flatMap(sharedWriteKeys),
   ];
   const accepted = new Set(revision.sharedWrites);
+  const remedies = new Set<string>();
   const problems = revision.services.flatMap(({ service }) => {
     const { name, replicas = 1, declaredReplicas = replicas } = service;
     const isScaled = replicaCount(service) > 1 && declaredReplicas <= 1;
@@ -72,19 +73,22 @@ export function acceptSharedWrites(
     const keys = sharedWriteKeys(service);
     for (const key of keys) accepted.add(key);
     const targets = keys.filter((key) => !known.includes(key)).map((key) => key.slice(name.length + 1));
-    if (isAccepted || declaredReplicas > 1 || targets.length === 0) return [];
+    if (declaredReplicas > 1 || targets.length === 0) return [];
+    remedies.add(isScaled ? "keep 1 replica" : 'remove "order: start-first"');
     const writers = isScaled
       ? `${replicas} replicas of "${name}"`
       : `with start-first, two versions of "${name}"`;
     return `${writers} would write to the same data in "${targets.join('", "')}"`;
   });
-  if (problems.length === 0) return [...accepted];
+  if (problems.length === 0) return { keys: [...accepted] };
   const risk = `${
     problems.join(", and ")
   }. That can corrupt the data, unless the program is made for several writers`;
+  if (isAccepted) return { keys: [...accepted], risk };
+  const remedy = [...remedies].join(" and ");
   throw new MissingConsent(
     `${action} without consent`,
-    `${risk}; if it is, add --yes (in the API, allows_shared_writes)`,
+    `${risk}; if it is, add --yes (in the API, allowsSharedWrites). Otherwise, ${remedy}`,
     { tag: "shared-writes", explanation: `${risk}.` },
   );
 }

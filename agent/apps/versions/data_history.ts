@@ -63,12 +63,13 @@ export class DataHistory {
     const { services = [] } = revision ?? this.#desired(application) ?? {};
     // A new revision does not know its databases yet. Any service may be one, and the history has only those that are.
     const databases = services.map(({ service }) => service.name);
+    const verb = acceptsLaterData ? "goes" : "would go";
     const risks = releases.flatMap((release) => {
       const use = this.#useOf(application, { release, services: [release, ...services], databases });
       const later = laterRun(history, use);
       if (later === undefined) return [];
       const [earlierName, laterName] = imageNames(use, later);
-      return `"${use.service}" goes back to ${earlierName} on data that ${laterName} may have changed`;
+      return `"${use.service}" ${verb} back to ${earlierName} on data that ${laterName} may have changed`;
     });
     if (risks.length === 0 || acceptsLaterData || (isDryRun && !isPreview)) return risks;
     const explanation =

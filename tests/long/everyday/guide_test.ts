@@ -86,7 +86,7 @@ async function updateTag(reader: Reader): Promise<void> {
   assert.match(await run(reader, saved), /site:1\.4/);
   assert.equal(await page(reader), "1.5 Winter sale");
   const rollback = reader.guide.block("rollback site\n");
-  assert.match((await reader.site.run(rollback)).err, /"web" goes back to \S+:1\.4 on data that/);
+  assert.match((await reader.site.run(rollback)).err, /"web" would go back to \S+:1\.4 on data that/);
   await run(reader, rollback.replace("rollback site", "rollback site --yes"));
   assert.equal(await page(reader), "1.4 Winter sale");
   await run(reader, "grep site:1.5 compose.yaml; sed -i s/site:1.5/site:1.4/ compose.yaml");
@@ -197,7 +197,7 @@ async function deployFromPipeline(reader: Reader): Promise<void> {
   const api = `export HYPERCORE_API=ssh://deploy@${TestLan.address(0)}`;
   const refusals: [string, RegExp][] = [
     [update.replace("1.6", "broken"), /exit code 1/],
-    [update.replace("1.6", "1.4"), /"web" goes back to \S+:1\.4 on data that/],
+    [update.replace("1.6", "1.4"), /"web" would go back to \S+:1\.4 on data that/],
     ["hypercore update site/web --image postgres:17", /images are limited to/],
     ["hypercore spawn ghcr.io/example/site:1.6 --name other", /the name must be "site"/],
     ["hypercore backup list site", /has no right to secrets, backups/],
@@ -212,7 +212,7 @@ async function deployFromPipeline(reader: Reader): Promise<void> {
   assert.equal(await page(reader), "1.6 Winter sale", "the broken release has gone back by itself");
   assert.equal((await runInPipeline(site, { script: `${api}; hypercore rollback site`, token })).code, 0);
   assert.equal(await page(reader), "1.6 Winter sale");
-  assert.match((await site.run("hypercore up")).err, /web goes back to \S+:1\.4 from/);
+  assert.match((await site.run("hypercore up")).err, /web would go back to \S+:1\.4 from/);
   assert.match(await run(reader, "sed -i s/site:1.4/site:1.6/ compose.yaml; hypercore up"), /^= db +keep/m);
   assert.equal(await page(reader), "1.6 Winter sale");
 }

@@ -17,7 +17,7 @@ export async function confirmReverts(deployment: Deployment): Promise<void> {
   );
   if (!isInPlace || reverted.length === 0 || (application.merge?.keepsExisting && known.isDeployed)) return;
   const lines = reverted.map(({ service, deployed, present }) =>
-    `! ${service} goes back to ${deployed} from ${present}, which "hypercore update" has set`
+    `! ${service} would go back to ${deployed} from ${present}, which "hypercore update" has set`
   );
   await confirmDespiteYes(formatLines(lines), {
     ...deployment,

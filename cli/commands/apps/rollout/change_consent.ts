@@ -26,8 +26,9 @@ export async function withChangeConsent<T>(
       if (!(cause instanceof CommandError) || question === undefined) throw cause;
       const isGiven = question.grant === undefined ? options.yes : options.grant?.includes(question.grant);
       if (!isGiven) {
-        if (!io.stdinIsTerminal) throw new UsageError(cause.message, { cause });
-        await io.err(`${cause.message}.\n`);
+        const message = options.yes ? `${cause.message}; --yes is not enough` : cause.message;
+        if (!io.stdinIsTerminal) throw new UsageError(message, { cause });
+        await io.err(`${message}.\n`);
         if (!await isConfirmed(isSchedule ? "Create the schedule?" : question.text, io)) {
           throw new CommandError(
             `${action}: ${isSchedule ? "nothing was created" : "the services were not changed"}`,

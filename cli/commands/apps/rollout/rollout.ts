@@ -204,7 +204,12 @@ const NAMES: Readonly<Record<string, string>> = {
   own_ports: "reserved ports",
   private_labels: "labels for Docker's socket",
   publish: "published ports",
+  start_first: "update_config.order: start-first",
+  stop_first: "update_config.order: stop-first",
+  update_parallelism: "update_config.parallelism",
 };
+/** The settings that stand for a value of Compose's `order`. */
+const ORDERS = ["start_first", "stop_first"];
 /** Matches an image digest, and captures its first 12 digits, the short form that Docker shows. */
 const DIGEST = /\bsha256:([0-9a-f]{12})[0-9a-f]{52}\b/g;
 /** Placeholder that the agent sends for redacted values. */
@@ -229,8 +234,11 @@ function planText({ changes }: Pick<Plan, "changes">, options: { hasColors: bool
 function changeLines({ service, action, fields: all }: ServiceChange, [first, second]: number[]): string[] {
   const head = `${printable(service).padEnd(first)}  ${printable(action).padEnd(second)}`;
   // Leave out the field `own_ports`, which only repeats the host ports that `ports` shows.
-  const fields = all.filter(({ field }) =>
-    field !== "own_ports" || !all.some((each) => each.field === "ports")
+  // Also leave out the parallelism of 1, which comes and goes with `order` as the default of `update_config`.
+  const has = (...names: string[]) => all.some(({ field }) => names.includes(field));
+  const fields = all.filter(({ field, before, after }) =>
+    !(field === "own_ports" && has("ports")) &&
+    !(field === "update_parallelism" && before + after === "1" && has(...ORDERS))
   );
   if (fields.length === 0) return [head];
   return fields.map((field, i) => `${i === 0 ? head : " ".repeat(head.length)}  ${fieldText(field)}`);
@@ -238,7 +246,7 @@ function changeLines({ service, action, fields: all }: ServiceChange, [first, se
 
 function fieldText({ field, before, after }: FieldChange): string {
   const name = NAMES[field] ?? printable(field);
-  if ([before, after].includes(HIDDEN)) {
+  if ([before, after].includes(HIDDEN) || ORDERS.includes(field)) {
     return `${name} ${before === "" ? "added" : after === "" ? "removed" : "changed"}`;
   }
   const [old, now] = [before, after].map((value) => value.replace(DIGEST, "$1")).map((value) =>
