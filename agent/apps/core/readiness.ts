@@ -53,7 +53,7 @@ export function isHealthOptional(situation: Situation, { name, template }: Servi
 
 /**
  * Returns whether a replica is ready: it has completed, or it is healthy. A replica with no health check, or
- * with a failed optional one, is ready after running for a minimum time.
+ * with a failed optional one, is ready after running for a minimum time. So is a new one that has crashed repeatedly.
  */
 export function isReady(situation: Situation, { id, release }: DesiredReplica): boolean {
   const { instances, memory, nowMs, rollout } = situation;
@@ -63,8 +63,11 @@ export function isReady(situation: Situation, { id, release }: DesiredReplica): 
   if (instance === undefined || !instance.isLive || !isRunning(instance.workload) || isJob(situation, name)) {
     return false;
   }
-  const { health } = instance.workload;
-  if (health === "healthy") return true;
+  const { health, restarts } = instance.workload;
+  if (health === "healthy") {
+    return restarts <= MAX_LONE_RESTARTS || rollout.servingIds.includes(id) ||
+      memory.isUpFor(instance, MIN_UPTIME_MS, nowMs);
+  }
   if (health !== "" && !mayFailChecks(situation, instance.workload)) return false;
   if (health === "starting") {
     return memory.isUpFor(instance, (template.health?.startPeriodMs ?? 0) + OPTIONAL_HEALTH_MS, nowMs);

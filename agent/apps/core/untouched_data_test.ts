@@ -175,9 +175,10 @@ Deno.test("a replica that keeps crashing is left stopped soon, although each att
     web: { image: `web:${web}`, dependsOn: ON_DB },
     worker: { image: `worker:${worker}`, dependsOn: ON_DB },
   });
-  for (const [web, leftStopped] of [["crash", 2], ["slow", 1]] as const) {
+  // While "web" is starting, it may be the cause of the worker's crashes.
+  for (const [web, ms, leftStopped] of [["crash", 20_000, 2], ["slow", 45_000, 1]] as const) {
     const bench = begin([site("v1", "v1"), site(web, "flaky")], { footprints: {} });
-    bench.advance(20_000);
+    bench.advance(ms);
     const worker = bench.replicas().find(({ workload }) =>
       workload.sourceRequest!.imageRef === "worker:flaky"
     );
