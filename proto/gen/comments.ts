@@ -691,7 +691,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.ServiceCopy.node": "Name of the node that stores the copy.",
   "hypercore.v1.ServiceCopy.state": "One of the values of `VolumeCopy.state`.",
   "hypercore.v1.RevisionState.cause": "The action that created the revision, such as \"deploy\" or \"rollback to 3\".",
-  "hypercore.v1.RevisionState.status": "One of \"serving\", \"rolling out\", \"partly serving\" (the rollout failed, but services with data stay on this revision),\n\"replaced\", \"failed\" or \"lost\" (another revision was deployed at the same time during a partition).",
+  "hypercore.v1.RevisionState.status": "One of \"serving\", \"rolling out\", \"partly serving\" (the rollout failed, but services with data stay on this revision),\n\"being replaced\" (a rollout has stopped replicas of it), \"replaced\", \"failed\" or \"lost\" (another revision was deployed at the same time during a partition).",
   "hypercore.v1.AppRecord": "Record \"app/NAME\": the desired state of an application. Every change rewrites the record, and it is removed\nwith the application.",
   "hypercore.v1.AppRecord.revision": "Identifies the desired revision, which is stored in the record \"app-revision/NAME/\" followed by this key.",
   "hypercore.v1.AppRecord.is_removing": "Set by `remove`: all replicas are stopped, and then the records are removed.",

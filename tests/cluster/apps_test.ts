@@ -342,7 +342,7 @@ Deno.test("an application is deployed, updated and removed through any node", as
     const { problem } = await blog(version("db:2", "web:missing"));
     assert.match(
       problem!,
-      /The new version of "store" is left running.*"hypercore rollback blog 1 --yes".*has no backup/,
+      /The new version of "store" is left running.*The update of "web" is rolled back.*"hypercore rollback blog 1 --yes".*has no backup/,
     );
     assert.deepEqual((await state()).revisions.map(({ status }) => status), ["partly serving", "replaced"]);
     assert.equal((await follow(second.scale({ application: "blog", replicas: { web: 2 } }))).problem, "");

@@ -73,7 +73,7 @@ Deno.test("an earlier image starts on the data of a later one only with consent"
     const { event } = messages.at(-1)!;
     assert.match(
       event.case === "outcome" ? event.value.problem : "",
-      /^replica 1 of "db": (?!.*new version)/,
+      /^replica 1 of "db": .*did not touch the data, so (revision 1 serves again|the application goes back to revision 1)$/,
     );
     await until("the old version runs", () => states() === "db:1 running");
     await untilRecordsAgree(nodes);
@@ -90,10 +90,19 @@ Deno.test("an earlier image starts on the data of a later one only with consent"
   });
 
   await t.step("a failed update leaves the service stopped, and names both ways back", async () => {
-    const problem = (await deploy({ application: shop("db:2") }))!;
+    const deployed = deploy({ application: shop("db:2") });
+    await until("the state shows the new image, and no serving revision", async () => {
+      const [{ services, revisions }] = (await apps.list({ application })).applications;
+      return services[0].image === "db:2" && revisions[1].status === "being replaced";
+    });
+    const problem = (await deployed)!;
     assert.match(problem, /The new version of "db" is left stopped.*"hypercore rollback shop 3 --yes"/);
     [, restore] = /"hypercore (backup restore shop --at \S+)"/.exec(problem)!;
     assert.equal(states(), "db:2 stopped");
+    const details = await run("apps shop", 0);
+    assert.match(details, /shop\/db is stopped because its update failed/);
+    assert.equal(details.match(/The old version was not restarted/g)!.length, 1, details);
+    assert.doesNotMatch(details, /is rolled back/);
   });
 
   await t.step("every command that returns to the earlier image needs consent", async () => {
@@ -115,6 +124,7 @@ Deno.test("an earlier image starts on the data of a later one only with consent"
   await t.step("the restore of the matching data needs no consent afterwards", async () => {
     await run(`${restore} --yes`, 0);
     await run("rollback shop 3", 0);
+    assert.match(await run("apps shop", 0), /rollback to 3 +serving +update db$/m);
     assert.equal(states(), "db:1 running");
   });
 

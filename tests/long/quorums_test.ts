@@ -148,7 +148,7 @@ Deno.test("etcd keeps its quorum and its writes through updates and a drain", as
         );
       await assert.rejects(
         deploy(n1, "kv", broken),
-        /replica 1 of "etcd3".*"etcd1", "etcd2" is left running/,
+        /replica 1 of "etcd3".*"etcd1" and "etcd2" is left running/,
       );
       await cluster.until("the last member is back", isWhole);
       assert.deepEqual(await versions(), ["1", "1", "2"]);

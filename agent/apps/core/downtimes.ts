@@ -56,7 +56,9 @@ export class Downtimes {
       const instances = present.get(name) ?? [];
       const ids = [...replicaIds, ...instances.map(({ workload }) => workload.id)];
       const isStopped = !stoppedForUpdate.includes(name) &&
-        replicaIds.every((id) => observed.suspendedIds?.includes(id));
+        replicaIds.every((id) =>
+          observed.suspendedIds?.includes(id) && !observed.leftStoppedIds?.includes(id)
+        );
       if (isStopped || ids.some((id) => isAvailable(id, observed))) return [];
       // Remember since when the service has been unavailable. On the first observation after the agent
       // starts, that time is unknown, so assume that it was long ago.

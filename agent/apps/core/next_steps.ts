@@ -58,7 +58,7 @@ import {
 } from "./situation.ts";
 import { StartPlan } from "./start_plan.ts";
 import { inquiryOf } from "./untouched_data.ts";
-import { isStoppedInPlace } from "./problems.ts";
+import { INTERRUPTED, isStoppedInPlace } from "./problems.ts";
 
 /** Returns the next steps for an application, depending on the phase of its rollout. */
 export function nextSteps(situation: Situation): AppStep[] {
@@ -77,7 +77,7 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
   const { serving = "", servingIds = [], servingServices = [], neverHealthy = [] } = before ?? {};
   const { halted = [], completedIds = [], failures = [] } = before ?? {};
   const isAbandoned = before !== undefined && before.phase === "rolling" && before.revision !== revision;
-  const problem = `revision ${numberOf(revision)} replaced it during its rollout`;
+  const problem = `revision ${numberOf(revision)} ${INTERRUPTED}`;
   return create(AppRolloutSchema, {
     revision,
     phase: "rolling",

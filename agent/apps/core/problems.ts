@@ -27,7 +27,12 @@ export interface Problem {
   mayServe?: boolean;
   /** Set if the reason is that the replica's node is unreachable. */
   isNodeUnreachable?: boolean;
+  /** Set if the reason is that a failed update has left the service stopped. */
+  isLeftStopped?: boolean;
 }
+
+/** The end of the reason that is stored for a revision whose rollout a later revision has interrupted. */
+export const INTERRUPTED = "replaced it during its rollout";
 
 /** The state of an application, with the problems that its `troubles` describe. */
 export type AppReport = AppState & { problems: readonly Problem[] };
@@ -71,15 +76,23 @@ export function problemsOf(services: readonly ServiceRelease[], observed: Observ
       const instance = observed.instances.get(absent[0]);
       const node = nodes.at(replicaIds.indexOf(absent[0]));
       const absence = node && !instance ? `node "${node.name}" has not started it` : absenceOf(instance);
-      const reason = isLeftStopped(absent[0], observed) ? "a failed update has left it stopped" : absence;
+      const isLeft = isLeftStopped(absent[0], observed);
+      const reason = isLeft ? "a failed update has left it stopped" : absence;
       // Whether the replica may still be serving although its node's agent does not respond. A workload with
       // mirrored volumes keeps running without the agent.
       const mayServe = instance?.isLive === false && instance.workload.mirrored ||
         instance?.impairment?.status === "unreachable";
-      const isNodeUnreachable = instance?.isLive === false && !isLeftStopped(absent[0], observed);
+      const isNodeUnreachable = instance?.isLive === false && !isLeft;
       if (isTotal) {
         const predicate = `${mayServe ? "may be" : "is"} down: ${reason}`;
-        return problemOf(name, { status: "down", isTotal, mayServe, isNodeUnreachable, predicate });
+        return problemOf(name, {
+          status: "down",
+          isTotal,
+          mayServe,
+          isNodeUnreachable,
+          isLeftStopped: isLeft,
+          predicate,
+        });
       }
       const predicate = `lacks ${absent.length} of ${replicaIds.length} replicas: ${reason}`;
       return problemOf(name, { status: "degraded", isNodeUnreachable, predicate });

@@ -21,7 +21,7 @@ import { isNoChange } from "../core/plan.ts";
 import { inOrder } from "../core/releases.ts";
 import { desiredReplicas } from "../core/situation.ts";
 import { observe, problemsOf } from "../core/problems.ts";
-import { keptText, type KeptTextSources } from "../status/kept_text.ts";
+import { isRestored, keptText, type KeptTextSources } from "../status/kept_text.ts";
 import type { RouteProtections } from "../../cluster/routes/route_protections.ts";
 
 /** A message in the stream that reports a rollout's progress to the client. */
@@ -88,6 +88,7 @@ export async function* followRollout(
     yield* newSteps(name, { revision, known, sources });
     const end = outcomeOf(name, revision, store);
     if (end !== undefined) {
+      await awaitReturn(name, following);
       const result = end.problem === undefined
         ? await settle(name, { plan, revision }, { ...following, checkPatience })
         : { ...end, problem: end.problem + keptText(name, sources) };
@@ -101,6 +102,17 @@ export async function* followRollout(
     }
     checkPatience();
     await changed;
+    signal.throwIfAborted();
+  }
+}
+
+/** If a failed update has left the data untouched, waits briefly for the old version, so that the outcome can report its return. */
+async function awaitReturn(name: string, { sources, signal }: Following): Promise<void> {
+  const endMs = performance.now() + RECOVERY_MS;
+  while (
+    sources.store.rollout(name)?.value.isUntouched && !isRestored(name, sources) && performance.now() < endMs
+  ) {
+    await sources.watcher.next(name, { signal, timeoutMs: POLL_MS });
     signal.throwIfAborted();
   }
 }

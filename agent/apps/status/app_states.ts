@@ -39,6 +39,7 @@ import { changesBetween } from "../core/plan.ts";
 import { replicaCount } from "../core/releases.ts";
 import {
   type AppReport,
+  INTERRUPTED,
   isStoppedInPlace,
   observe,
   type Observed,
@@ -151,9 +152,15 @@ export class AppStates {
     const nodes = [...new Set(replicaIds.flatMap((id) => instances.get(id)?.nodeName ?? []))].join(" and ");
     const directories = nodes === "" ? [] : pinnedDirectories(template).map((path) => [path, nodes]);
     const copyStates = primaries.flatMap((volume) => this.#copiesOf(volume, reach));
+    // While only replicas of another revision exist, as in an update that stops first, show their image.
+    const successor = requests.some(Boolean)
+      ? undefined
+      : instances.values().map(({ workload }) => workload.sourceRequest).find((each) =>
+        each?.replica?.service === service.name
+      );
     return create(ServiceStateSchema, {
       name: service.name,
-      image: template.imageRef,
+      image: (successor ?? template).imageRef,
       replicas: replicaIds.length,
       ready: replicaIds.length - unavailableIds({ service, replicaIds }, observed).length,
       stopped: replicaIds.filter((id) => isStoppedInPlace(id, observed)).length,
@@ -199,25 +206,30 @@ export class AppStates {
 
   #revisions(name: string): RevisionState[] {
     const { store } = this.#options;
-    const revisions = store.revisions.list(name).filter(({ key }) => !isPartial(key));
+    const stored = store.revisions.list(name);
+    const revisions = stored.filter(({ key }) => !isPartial(key));
+    const partialOf = (of: string) =>
+      stored.find(({ key }) => isPartial(key) && numberOf(key) === numberOf(of))?.value;
     const rollout = store.rollout(name)?.value;
     const lineage = lineageOf(revisions, store.record(name)?.revision ?? "");
     const byKey = new Map(revisions.map(({ key, value }) => [key, value]));
     const problems = new Map(rollout?.failures.map(({ revision, problem }) => [revision, problem]));
     return revisions.map(({ key, value }) => {
       const problem = problems.get(key) ?? "";
-      // Skip failed revisions. They were rolled back, so a revision's changes are relative to the last
-      // predecessor that did not fail.
-      const previous = [...lineageOf(revisions, value.previous)].find((each) => !problems.has(each));
+      // A revision's changes are relative to the last predecessor that was not rolled back completely.
+      const previous =
+        [...lineageOf(revisions, value.previous)].find((each) =>
+          !problems.has(each) || problems.get(each)!.endsWith(INTERRUPTED) || partialOf(each) !== undefined
+        ) ?? value.previous;
       const isReplaced = lineage.has(key) || numberOf(key) < Math.min(...[...lineage].map(numberOf));
       const failure = numberOf(key) === numberOf(rollout?.serving ?? "") && isPartial(rollout!.serving)
         ? "partly serving"
         : "failed";
       const earlier = problem === "" ? isReplaced ? "replaced" : "lost" : failure;
       return revisionState(value, {
-        before: byKey.get(previous ?? value.previous),
+        before: partialOf(previous) ?? byKey.get(previous),
         status: rollout?.serving === key
-          ? "serving"
+          ? rollout.phase === "rolling" && rollout.halted.length > 0 ? "being replaced" : "serving"
           : rollout?.revision === key && problem === ""
           ? "rolling out"
           : earlier,

@@ -1,4 +1,4 @@
-/** Tells the user what a failed rollout has not undone, and how to go on. */
+/** Tells the user what a failed rollout has left behind, and how to go on. */
 
 import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
@@ -7,7 +7,7 @@ import { isRunning } from "../../cluster/core/instances.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
 import type { AppStore } from "../store/app_store.ts";
 import { lastComplete } from "../core/partial_revision.ts";
-import { isStoppedInPlace, observe, type Observed } from "../core/problems.ts";
+import { isStoppedInPlace, observe, type Observed, problemsOf } from "../core/problems.ts";
 import { survivorsOf } from "../core/releases.ts";
 import { desiredReplicas } from "../core/situation.ts";
 
@@ -19,23 +19,24 @@ export interface KeptTextSources {
   hasBackups(application: string): boolean;
 }
 
-/** The sentence for each state of the services that keep their new version. */
-const SENTENCES = {
-  stopped: (names: string) =>
-    `The new version of ${names} is left stopped, because the old version may not understand its data any more`,
-  running: (names: string) =>
-    `The new version of ${names} is left running, because it may have changed its data`,
-  other: (names: string) => `The new version of ${names} stays deployed, because the data may have changed`,
-};
+const LIST = new Intl.ListFormat("en-GB");
+
+/** The wording for each state of the services that keep their new version. */
+const STATES = { stopped: "is left stopped", running: "is left running", other: "stays deployed" };
+
+/** Returns whether all services of an application's serving revision work. */
+export function isRestored(application: string, { store, core }: KeptTextSources): boolean {
+  const rollout = store.rollout(application)?.value;
+  const services = store.revisions.get(application, rollout?.serving ?? "")?.services ?? [];
+  return problemsOf(services, observe(core.replicas(application), rollout)).length === 0;
+}
 
 /**
- * Returns the text to append to the error of a failed rollout: which services keep their new version, and how
- * to roll them back. Returns "" if the rollout was undone completely.
+ * Returns the text to append to the error of a failed rollout: which services keep their new version and how
+ * to roll them back, or that the data is untouched. Returns "" if the rollout was undone and put no data at risk.
  */
-export function keptText(
-  application: string,
-  { store, core, hasBackups }: KeptTextSources,
-): string {
+export function keptText(application: string, sources: KeptTextSources): string {
+  const { store, core, hasBackups } = sources;
   const rollout = store.rollout(application)?.value;
   // There is nothing to report unless the rollout has failed. Nor is there after a failed migration from
   // Docker (`isWithheld`), because the whole application is then removed.
@@ -50,28 +51,35 @@ export function keptText(
     .filter(({ replicaIds }) => stateOf(replicaIds, observed) === "running");
   const newIds = ({ replicaIds }: ServiceRelease) => replicaIds.filter((id) => !oldIds.has(id));
   const kept = [...serving?.services ?? [], ...survivors].filter((release) => newIds(release).length > 0);
-  if (kept.length === 0) return "";
+  const number = numberOf(complete);
+  if (kept.length === 0) {
+    if (!rollout.isUntouched) return "";
+    const isBack = isRestored(application, sources) && rollout.suspendedIds.length === 0;
+    return `. The new version did not touch the data, so ${
+      isBack ? `revision ${number} serves again` : `the application goes back to revision ${number}`
+    }`;
+  }
   const sentences = Array.from(
     Map.groupBy(kept, (release) => stateOf(newIds(release), observed)),
-    ([state, releases]) => `. ${SENTENCES[state](releases.map(nameOf).join(", "))}`,
+    ([state, releases]) => `. The new version of ${LIST.format(releases.map(nameOf))} ${STATES[state]}`,
   ).join("");
-  if (complete === "") return sentences;
-  const number = numberOf(complete);
-  const others = kept.length < serving!.services.length
-    ? `; the other services are rolled back to revision ${number}`
-    : "";
+  if (complete === "") return `${sentences}, because it may have changed its data`;
+  const undone = failed.services.filter((release) =>
+    newIds(release).length > 0 && !kept.some(({ service }) => service.name === release.service.name)
+  );
+  const others = undone.length > 0 ? `. The update of ${LIST.format(undone.map(nameOf))} is rolled back` : "";
   const update = store.revisions.list(application).findLast(({ key }) => numberOf(key) > number)?.value ??
     serving!;
   const before = new Date(Number(update.createdAtMs)).toISOString();
   const rollback = commandLine`hypercore rollback ${application} ${number}`;
   const restore = hasBackups(application)
     ? `For the data from before the update, run "${commandLine`hypercore backup restore ${application} --at ${before}`}" first`
-    : 'The application has no backup, so "backup restore" cannot bring back the earlier data';
-  return `${sentences}${others}. Fix the cause and deploy again, or go back. ` +
-    `"${rollback} --yes" starts the old version on the data as it is then. ${restore}`;
+    : "The application has no backup of the earlier data";
+  return `${sentences}. The old version was not restarted, because the data may have changed${others}. ` +
+    `Fix the cause and deploy again. Or run "${rollback} --yes" to start the old version on the present data. ${restore}`;
 }
 
-function stateOf(ids: readonly string[], observed: Observed): keyof typeof SENTENCES {
+function stateOf(ids: readonly string[], observed: Observed): keyof typeof STATES {
   const states = ids.flatMap((id) => observed.instances.get(id)?.workload ?? []);
   if (states.some(isRunning)) return "running";
   const isStopped = (id: string) =>

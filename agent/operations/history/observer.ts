@@ -164,6 +164,7 @@ export class Observer {
         isPartlyKept: isPartial(serving),
         phase,
         problem,
+        failures: new Map(rollout.failures.map((each) => [numberOf(each.revision), each.problem])),
         isOld: revision === serving || nowMs - Number(changedAtMs) > OLD_ROLLOUT_MS,
         isRollingBack: phase === "failed" && addedIds.length > 0,
         stoppedServices: apps.revisions.get(name, revision)?.stoppedServices,

@@ -38,6 +38,7 @@ function started(
             serving,
             phase: "done",
             problem: "",
+            failures: [],
             addedIds: [],
             completedIds: [],
             suspendedIds: [],

@@ -144,7 +144,7 @@ function details(
   const { name, problem, troubles, services, revisions, home } = application;
   const remarks = [
     ...mergeSentences(troubles, { volumes: services.flatMap(({ volumes }) => Object.keys(volumes)) }),
-    ...(problem === "" ? [] : [`the last rollout failed: ${problem}`]),
+    ...(problem === "" || situation.includes(problem) ? [] : [`the last rollout failed: ${problem}`]),
     ...(application.copies > 0 ? [`deployed with ${commandLine`--copies ${application.copies}`}`] : []),
     ...(application.minCopies > 0
       ? [`deployed with ${commandLine`--min-copies ${application.minCopies}`}`]

@@ -35,6 +35,7 @@ const TONES: Partial<Record<State, Tone>> = {
   left: "idle",
   // Statuses of applications and revisions
   "rolling out": "busy",
+  "being replaced": "busy",
   degraded: "warn",
   down: "bad",
   removing: "busy",

@@ -15,6 +15,7 @@ export type RunningState = "running" | "down" | "starting" | "stopped" | "unknow
  */
 const ACTIVITIES = {
   down: ["down", "is down", "are down"],
+  leftStopped: ["down", "is stopped because its update failed", "are stopped because their update failed"],
   unhealthy: ["down", "fails its health check", "fail their health checks"],
   unseen: ["unknown", "may be down", "may be down"],
   failover: ["starting", "is failing over to another node", "are failing over to other nodes"],
@@ -71,9 +72,10 @@ function servicesOf(application: AppReport, knowledge: AnswerInput): Service[] {
     const service = { name: `${application.name}/${name}` };
     if (ready > 0) return { ...service, activity: "running" };
     // A global service has no replicas while no node meets its constraints, which is a problem.
-    const hasTrouble = problems.some((each) => each.service === name);
-    if (replicas === 0 && !hasTrouble) return { ...service, activity: "scaledToZero" };
-    if (replicas > 0 && stopped >= replicas) return { ...service, activity: "stopped" };
+    const problem = problems.find((each) => each.service === name);
+    if (replicas === 0 && !problem) return { ...service, activity: "scaledToZero" };
+    if (problem?.isLeftStopped) return { ...service, activity: "leftStopped" };
+    if (stopped >= replicas && !problem) return { ...service, activity: "stopped" };
     const inOutage = knowledge.snapshot.workloads.filter(({ state }) => workloadIds.includes(state.id))
       .map((each) => activityInOutage(each, knowledge)).find((each) => each !== undefined);
     return { ...service, activity: inOutage ?? failure };

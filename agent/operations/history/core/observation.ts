@@ -88,6 +88,8 @@ export interface ObservedRollout {
   isPartlyKept?: boolean;
   phase: AppRollout["phase"];
   problem: string;
+  /** Why each of the recent failed revisions has failed, by revision number. */
+  failures?: ReadonlyMap<number, string>;
   /**
    * Whether this rollout status is too old to open a new incident. True if it was recorded long before this
    * node received it, or if it only repeats the failure of an earlier revision.

@@ -5,6 +5,7 @@ import {
   Visibility,
 } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import { compareTexts } from "../../../../runtime/lib/text.ts";
+import { INTERRUPTED } from "../../../apps/core/problems.ts";
 import { OOM_REASONS } from "../../../spec/resources.ts";
 import { quotedNames, someOf, withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
 import { isAboutNode, isHarmless, type Outcome, topicOf } from "./observation.ts";
@@ -211,7 +212,11 @@ function responseText(part: StoredIncident, { who, it }: { who: string; it: stri
   }
 }
 
-function rollbackText({ servingRevision, isPartlyKept, outcome }: StoredIncident, isOver: boolean): string {
+function rollbackText(
+  { servingRevision, isPartlyKept, outcome, reason }: StoredIncident,
+  isOver: boolean,
+): string {
+  if (reason.endsWith(INTERRUPTED)) return "Until then, the cluster was waiting for the new replicas.";
   if (servingRevision === 0) return "There was no earlier revision to roll back to.";
   if (isPartlyKept) {
     return `Services whose data may have changed kept their new version; the other services were rolled back to revision ${servingRevision}.`;

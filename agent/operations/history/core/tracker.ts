@@ -4,6 +4,7 @@ import {
   StoredIncidentSchema,
   Visibility,
 } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
+import { BRIEF_UPDATE_MS } from "../../../apps/core/downtimes.ts";
 import { isHealthy } from "../../../cluster/core/instances.ts";
 import { usesHttp } from "../../../spec/routing.ts";
 import { examine, type Fault, type Memory } from "./faults.ts";
@@ -112,6 +113,16 @@ export class IncidentTracker {
     const isPending = rollout !== undefined && before?.update?.[0].revision === rollout.revision;
     const update = () => isPending && before?.update || beginUpdate(observation, { ...moment, before });
     if (rollout?.phase === "rolling") memory.update = update().map(advanced);
+    // An update that a later revision has interrupted is an incident if it had kept a service down for long.
+    const interrupted = isPending ? [] : before?.update ?? [];
+    const cause = rollout?.failures?.get(interrupted.at(0)?.revision ?? 0);
+    const isLong = ({ outageMs, downSinceMs }: StoredIncident) =>
+      outageMs + (downSinceMs && moment.nowMs - downSinceMs) >= BRIEF_UPDATE_MS;
+    if (cause !== undefined && interrupted.some(isLong)) {
+      for (const each of interrupted) {
+        open.getOrInsert(topicOf(each), { ...each, reason: withoutSecrets(cause) });
+      }
+    }
     // Record a failed update only if this node saw the rollout's state change. Other nodes, such as one that
     // has just joined, fetch the incident from their peers instead.
     const isNews = before !== undefined && before.rollout !== memory.rollout && !rollout?.isOld;

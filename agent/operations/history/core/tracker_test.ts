@@ -182,6 +182,20 @@ Deno.test("an update is an incident only if it fails, with the outage since its 
   ]);
 });
 
+Deno.test("an update that a later revision interrupts is an incident after a long outage", () => {
+  const halted = { web: [{ id: "w1", isAvailable: false }] };
+  const failures = new Map([[2, "revision 3 replaced it during its rollout"]]);
+  const interruptedAt = (seconds: number) =>
+    well().sees(10, halted, { revision: 2, phase: "rolling" })
+      .sees(seconds, halted, { revision: 3, phase: "rolling", failures })
+      .sees(seconds + 2, { web: [replica({ id: "w3" })] }, { revision: 3, servingRevision: 3, failures });
+  assert.deepEqual(told(interruptedAt(12)), []);
+  assert.deepEqual(told(interruptedAt(50)), [
+    "10-52 The update to revision 2 failed: revision 3 replaced it during its rollout. " +
+    "Until then, the cluster was waiting for the new replicas. web: down for about 42 s.",
+  ]);
+});
+
 Deno.test("a stop for the copies of an update is an outage, unlike a stop by an operator", () => {
   const history = (stoppedServices: string[]) => {
     const update = { revision: 2, stoppedServices };

@@ -2932,11 +2932,11 @@ export type RevisionState = Message<"hypercore.v1.RevisionState"> & {
 
   /**
    * One of "serving", "rolling out", "partly serving" (the rollout failed, but services with data stay on this revision),
-   * "replaced", "failed" or "lost" (another revision was deployed at the same time during a partition).
+   * "being replaced" (a rollout has stopped replicas of it), "replaced", "failed" or "lost" (another revision was deployed at the same time during a partition).
    *
    * @generated from field: string status = 5;
    */
-  status: "serving" | "rolling out" | "partly serving" | "replaced" | "failed" | "lost" | NewerValue;
+  status: "serving" | "rolling out" | "partly serving" | "being replaced" | "replaced" | "failed" | "lost" | NewerValue;
 
   /**
    * @generated from field: string problem = 6;
