@@ -114,6 +114,15 @@ Deno.test("the watchdog freezes a container while the copies of its volume do no
     assert.equal((await web.child.status).signal, "SIGKILL");
   });
 
+  await step("a container whose processes have exited is not frozen, so that it can be deleted", async () => {
+    const job = await start("job");
+    job.child.kill();
+    await job.child.status;
+    await job.heartbeat.hang();
+    await nextPass();
+    assert.deepEqual([job.isStill(), isFrozen(job.container)], [false, false]);
+  });
+
   await step("a container is thawed when it needs no lease any more", async () => {
     await other.freeze();
     deadlines.delete("other");

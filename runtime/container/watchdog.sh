@@ -149,10 +149,11 @@ update_freezers() {
   done
 }
 
-# is_alive ID: succeeds if the container has a task that was not killed. With cgroup v1, a killed process must
-# be thawed to exit.
+# is_alive ID: succeeds if the container has processes that were not killed. With cgroup v1, a killed process must
+# be thawed to exit. And runc refuses to delete a frozen container, even one without processes.
 is_alive() {
-  read -r limit <"$limits/$1/pids.max" && [ "$limit" != 0 ]
+  read -r limit <"$limits/$1/pids.max" && [ "$limit" != 0 ] &&
+    read -r count <"$limits/$1/pids.current" && [ "$count" != 0 ]
 }
 
 # freeze CGROUP: leaves a container alone while a backup has paused it, so that the thaw cannot end that pause.
