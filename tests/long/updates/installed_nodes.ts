@@ -188,6 +188,13 @@ async function release(dir: string, options: ReleaseOptions): Promise<string> {
     bundle = `${dir}/${version}`,
     files = `${dir}/package/files`;
   if (options.bundle !== undefined) await sh(`[ -e ${bundle} ] || cp -rL ${options.bundle} ${bundle}`);
+  await sh(`if [ ! -e ${bundle} ]; then
+      [ -e ${dir}/bundle ] || HYPERCORE_BUILD=bundle tools/build.sh ${dir}/bundle
+      cp -r ${dir}/bundle ${bundle}
+      echo '{ "version": "${version}", "commit": "test", "build": "bundled" }' >${bundle}/build.json
+      echo '// ${version}' >>${bundle}/proxy.js
+    fi`);
+  // The flags depend on the bundle's files, so these must exist by now.
   const words = invocation([], [], bundle).flat().map((word) => `'${word}'`).join(" ");
   const write = (path: string, fault?: Fault) => {
     const line = fault === "broken" ? '[ "$1" != agent ] || exit 1' : `# ${fault ?? "good"}`;
@@ -198,14 +205,10 @@ async function release(dir: string, options: ReleaseOptions): Promise<string> {
   await Deno.mkdir(directory);
   await write(`${directory}/hypercore-linux-${CPU}`, options.executable);
   await write(`${files}/usr/bin/hypercore`, options.package);
-  await sh(`if [ ! -e ${bundle} ]; then
-      [ -e ${dir}/bundle ] || HYPERCORE_BUILD=bundle tools/build.sh ${dir}/bundle
-      cp -r ${dir}/bundle ${bundle}
-      echo '{ "version": "${version}", "commit": "test", "build": "bundled" }' >${bundle}/build.json
-      echo '// ${version}' >>${bundle}/proxy.js
-    fi
-    cd ${files}; sed -i 's/^Version: .*/Version: ${version}/' DEBIAN/control; find usr -type f -exec md5sum {} + >DEBIAN/md5sums
-    cd ${directory}; dpkg-deb --root-owner-group -Znone --build ${files} .; sha256sum hypercore* >SHA256SUMS`);
+  await sh(
+    `cd ${files}; sed -i 's/^Version: .*/Version: ${version}/' DEBIAN/control; find usr -type f -exec md5sum {} + >DEBIAN/md5sums
+    cd ${directory}; dpkg-deb --root-owner-group -Znone --build ${files} .; sha256sum hypercore* >SHA256SUMS`,
+  );
   return directory;
 }
 
