@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/token.proto.
  */
 export const file_hypercore_v1_token: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvdG9rZW4ucHJvdG8SDGh5cGVyY29yZS52MSLoAQoIQXBpVG9rZW4SDAoEbmFtZRgBIAEoCRIMCgRyb2xlGAIgASgJEg0KBXNjb3BlGAMgASgJEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAMSEgoKY3JlYXRlZF9ieRgFIAEoCRIVCg1leHBpcmVzX2F0X21zGAYgASgDEg8KB2RvbWFpbnMYCiADKAkSDQoFcG9ydHMYCyADKAkSDgoGaW1hZ2VzGAwgAygJEhQKDG1hbmFnZXNfZGF0YRgNIAEoCBIpCgZsaW1pdHMYDiABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMieQoLVG9rZW5MaW1pdHMSEQoEY3B1cxgBIAEoAUgAiAEBEhkKDG1lbW9yeV9ieXRlcxgCIAEoBEgBiAEBEhUKCHJlcGxpY2FzGAMgASgNSAKIAQFCBwoFX2NwdXNCDwoNX21lbW9yeV9ieXRlc0ILCglfcmVwbGljYXMiZgoLVG9rZW5SZWNvcmQSJQoFdG9rZW4YASABKAsyFi5oeXBlcmNvcmUudjEuQXBpVG9rZW4SEwoLc2VjcmV0X2hhc2gYAiABKAwSGwoTbGltaXRlZF9zZWNyZXRfaGFzaBgDIAEoDCLYAQoSQ3JlYXRlVG9rZW5SZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEcm9sZRgCIAEoCRINCgVzY29wZRgDIAEoCRIOCgZ0dGxfbXMYBCABKAQSDwoHZG9tYWlucxgKIAMoCRINCgVwb3J0cxgLIAMoCRIOCgZpbWFnZXMYDCADKAkSFAoMbWFuYWdlc19kYXRhGA0gASgIEikKBmxpbWl0cxgOIAEoCzIZLmh5cGVyY29yZS52MS5Ub2tlbkxpbWl0cxIWCg5hbGxvd3Nfb3ZlcmxhcBgPIAEoCCI/ChNDcmVhdGVUb2tlblJlc3BvbnNlEg0KBXRva2VuGAEgASgJEhkKEXVuY29uZmlybWVkX25vZGVzGAIgAygJIr4CChJVcGRhdGVUb2tlblJlcXVlc3QSDAoEbmFtZRgBIAEoCRI4Cgdkb21haW5zGAogASgLMicuaHlwZXJjb3JlLnYxLlVwZGF0ZVRva2VuUmVxdWVzdC5WYWx1ZXMSNgoFcG9ydHMYCyABKAsyJy5oeXBlcmNvcmUudjEuVXBkYXRlVG9rZW5SZXF1ZXN0LlZhbHVlcxI3CgZpbWFnZXMYDCABKAsyJy5oeXBlcmNvcmUudjEuVXBkYXRlVG9rZW5SZXF1ZXN0LlZhbHVlcxIZCgxtYW5hZ2VzX2RhdGEYDSABKAhIAIgBARIpCgZsaW1pdHMYDiABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMaGAoGVmFsdWVzEg4KBnZhbHVlcxgBIAMoCUIPCg1fbWFuYWdlc19kYXRhIlcKE1VwZGF0ZVRva2VuUmVzcG9uc2USJQoFdG9rZW4YASABKAsyFi5oeXBlcmNvcmUudjEuQXBpVG9rZW4SGQoRdW5jb25maXJtZWRfbm9kZXMYAiADKAkiEgoQU2hvd1Rva2VuUmVxdWVzdCKfAQoRU2hvd1Rva2VuUmVzcG9uc2USJQoFdG9rZW4YASABKAsyFi5oeXBlcmNvcmUudjEuQXBpVG9rZW4SJwoEdXNlZBgCIAEoCzIZLmh5cGVyY29yZS52MS5Ub2tlbkxpbWl0cxIpCgZsaW1pdHMYAyABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMSDwoHbWV0aG9kcxgEIAMoCSITChFMaXN0VG9rZW5zUmVxdWVzdCI8ChJMaXN0VG9rZW5zUmVzcG9uc2USJgoGdG9rZW5zGAEgAygLMhYuaHlwZXJjb3JlLnYxLkFwaVRva2VuIiIKElJlbW92ZVRva2VuUmVxdWVzdBIMCgRuYW1lGAEgASgJIjAKE1JlbW92ZVRva2VuUmVzcG9uc2USGQoRdW5jb25maXJtZWRfbm9kZXMYASADKAkiFgoUUmVwbGFjZUFwaUtleVJlcXVlc3QiJAoVUmVwbGFjZUFwaUtleVJlc3BvbnNlEgsKA3BpbhgBIAEoCTLmAwoMVG9rZW5TZXJ2aWNlEk0KBkNyZWF0ZRIgLmh5cGVyY29yZS52MS5DcmVhdGVUb2tlblJlcXVlc3QaIS5oeXBlcmNvcmUudjEuQ3JlYXRlVG9rZW5SZXNwb25zZRJNCgZVcGRhdGUSIC5oeXBlcmNvcmUudjEuVXBkYXRlVG9rZW5SZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLlVwZGF0ZVRva2VuUmVzcG9uc2USRwoEU2hvdxIeLmh5cGVyY29yZS52MS5TaG93VG9rZW5SZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLlNob3dUb2tlblJlc3BvbnNlEkkKBExpc3QSHy5oeXBlcmNvcmUudjEuTGlzdFRva2Vuc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuTGlzdFRva2Vuc1Jlc3BvbnNlEk0KBlJlbW92ZRIgLmh5cGVyY29yZS52MS5SZW1vdmVUb2tlblJlcXVlc3QaIS5oeXBlcmNvcmUudjEuUmVtb3ZlVG9rZW5SZXNwb25zZRJVCgpSZXBsYWNlS2V5EiIuaHlwZXJjb3JlLnYxLlJlcGxhY2VBcGlLZXlSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLlJlcGxhY2VBcGlLZXlSZXNwb25zZWIGcHJvdG8z");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvdG9rZW4ucHJvdG8SDGh5cGVyY29yZS52MSLoAQoIQXBpVG9rZW4SDAoEbmFtZRgBIAEoCRIMCgRyb2xlGAIgASgJEg0KBXNjb3BlGAMgASgJEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAMSEgoKY3JlYXRlZF9ieRgFIAEoCRIVCg1leHBpcmVzX2F0X21zGAYgASgDEg8KB2RvbWFpbnMYCiADKAkSDQoFcG9ydHMYCyADKAkSDgoGaW1hZ2VzGAwgAygJEhQKDG1hbmFnZXNfZGF0YRgNIAEoCBIpCgZsaW1pdHMYDiABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMioQEKC1Rva2VuTGltaXRzEhEKBGNwdXMYASABKAFIAIgBARIZCgxtZW1vcnlfYnl0ZXMYAiABKARIAYgBARIVCghyZXBsaWNhcxgDIAEoDUgCiAEBEhcKCmRpc2tfYnl0ZXMYBCABKARIA4gBAUIHCgVfY3B1c0IPCg1fbWVtb3J5X2J5dGVzQgsKCV9yZXBsaWNhc0INCgtfZGlza19ieXRlcyKyAQoKU2NvcGVSdWxlcxINCgVzY29wZRgBIAEoCRIpCgZsaW1pdHMYAiABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMSFgoOaGFzX2Rpc2tfc2hhcmUYAyABKAgSFAoMaXNfY29udGFpbmVkGAQgASgIEhYKDnByaXZhdGVfcmFuZ2VzGAUgAygJEg4KBnBvbGljeRgGIAEoCRIUCgxpc19zdXNwZW5kZWQYByABKAgiZgoLVG9rZW5SZWNvcmQSJQoFdG9rZW4YASABKAsyFi5oeXBlcmNvcmUudjEuQXBpVG9rZW4SEwoLc2VjcmV0X2hhc2gYAiABKAwSGwoTbGltaXRlZF9zZWNyZXRfaGFzaBgDIAEoDCLYAQoSQ3JlYXRlVG9rZW5SZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEcm9sZRgCIAEoCRINCgVzY29wZRgDIAEoCRIOCgZ0dGxfbXMYBCABKAQSDwoHZG9tYWlucxgKIAMoCRINCgVwb3J0cxgLIAMoCRIOCgZpbWFnZXMYDCADKAkSFAoMbWFuYWdlc19kYXRhGA0gASgIEikKBmxpbWl0cxgOIAEoCzIZLmh5cGVyY29yZS52MS5Ub2tlbkxpbWl0cxIWCg5hbGxvd3Nfb3ZlcmxhcBgPIAEoCCI/ChNDcmVhdGVUb2tlblJlc3BvbnNlEg0KBXRva2VuGAEgASgJEhkKEXVuY29uZmlybWVkX25vZGVzGAIgAygJIr4CChJVcGRhdGVUb2tlblJlcXVlc3QSDAoEbmFtZRgBIAEoCRI4Cgdkb21haW5zGAogASgLMicuaHlwZXJjb3JlLnYxLlVwZGF0ZVRva2VuUmVxdWVzdC5WYWx1ZXMSNgoFcG9ydHMYCyABKAsyJy5oeXBlcmNvcmUudjEuVXBkYXRlVG9rZW5SZXF1ZXN0LlZhbHVlcxI3CgZpbWFnZXMYDCABKAsyJy5oeXBlcmNvcmUudjEuVXBkYXRlVG9rZW5SZXF1ZXN0LlZhbHVlcxIZCgxtYW5hZ2VzX2RhdGEYDSABKAhIAIgBARIpCgZsaW1pdHMYDiABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMaGAoGVmFsdWVzEg4KBnZhbHVlcxgBIAMoCUIPCg1fbWFuYWdlc19kYXRhIlcKE1VwZGF0ZVRva2VuUmVzcG9uc2USJQoFdG9rZW4YASABKAsyFi5oeXBlcmNvcmUudjEuQXBpVG9rZW4SGQoRdW5jb25maXJtZWRfbm9kZXMYAiADKAkiEgoQU2hvd1Rva2VuUmVxdWVzdCKfAQoRU2hvd1Rva2VuUmVzcG9uc2USJQoFdG9rZW4YASABKAsyFi5oeXBlcmNvcmUudjEuQXBpVG9rZW4SJwoEdXNlZBgCIAEoCzIZLmh5cGVyY29yZS52MS5Ub2tlbkxpbWl0cxIpCgZsaW1pdHMYAyABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMSDwoHbWV0aG9kcxgEIAMoCSITChFMaXN0VG9rZW5zUmVxdWVzdCI8ChJMaXN0VG9rZW5zUmVzcG9uc2USJgoGdG9rZW5zGAEgAygLMhYuaHlwZXJjb3JlLnYxLkFwaVRva2VuIiIKElJlbW92ZVRva2VuUmVxdWVzdBIMCgRuYW1lGAEgASgJIjAKE1JlbW92ZVRva2VuUmVzcG9uc2USGQoRdW5jb25maXJtZWRfbm9kZXMYASADKAkiFgoUUmVwbGFjZUFwaUtleVJlcXVlc3QiJAoVUmVwbGFjZUFwaUtleVJlc3BvbnNlEgsKA3BpbhgBIAEoCTLmAwoMVG9rZW5TZXJ2aWNlEk0KBkNyZWF0ZRIgLmh5cGVyY29yZS52MS5DcmVhdGVUb2tlblJlcXVlc3QaIS5oeXBlcmNvcmUudjEuQ3JlYXRlVG9rZW5SZXNwb25zZRJNCgZVcGRhdGUSIC5oeXBlcmNvcmUudjEuVXBkYXRlVG9rZW5SZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLlVwZGF0ZVRva2VuUmVzcG9uc2USRwoEU2hvdxIeLmh5cGVyY29yZS52MS5TaG93VG9rZW5SZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLlNob3dUb2tlblJlc3BvbnNlEkkKBExpc3QSHy5oeXBlcmNvcmUudjEuTGlzdFRva2Vuc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuTGlzdFRva2Vuc1Jlc3BvbnNlEk0KBlJlbW92ZRIgLmh5cGVyY29yZS52MS5SZW1vdmVUb2tlblJlcXVlc3QaIS5oeXBlcmNvcmUudjEuUmVtb3ZlVG9rZW5SZXNwb25zZRJVCgpSZXBsYWNlS2V5EiIuaHlwZXJjb3JlLnYxLlJlcGxhY2VBcGlLZXlSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLlJlcGxhY2VBcGlLZXlSZXNwb25zZWIGcHJvdG8z");
 
 /**
  * @generated from message hypercore.v1.ApiToken
@@ -127,6 +127,13 @@ export type TokenLimits = Message<"hypercore.v1.TokenLimits"> & {
    * @generated from field: optional uint32 replicas = 3;
    */
   replicas?: number | undefined;
+
+  /**
+   * Disk space of the workloads' files and of the volumes.
+   *
+   * @generated from field: optional uint64 disk_bytes = 4;
+   */
+  diskBytes?: bigint | undefined;
 };
 
 /**
@@ -135,6 +142,67 @@ export type TokenLimits = Message<"hypercore.v1.TokenLimits"> & {
  */
 export const TokenLimitsSchema: GenMessage<TokenLimits> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_token, 1);
+
+/**
+ * The rules of a scope, which apply whichever token is used. The cluster stores them in the record scope/HASH.
+ *
+ * @generated from message hypercore.v1.ScopeRules
+ */
+export type ScopeRules = Message<"hypercore.v1.ScopeRules"> & {
+  /**
+   * @generated from field: string scope = 1;
+   */
+  scope: string;
+
+  /**
+   * @generated from field: hypercore.v1.TokenLimits limits = 2;
+   */
+  limits?: TokenLimits | undefined;
+
+  /**
+   * Whether the scope may use only half of the disk space that others have left on a node, while less than a
+   * quarter of that disk is free.
+   *
+   * @generated from field: bool has_disk_share = 3;
+   */
+  hasDiskShare: boolean;
+
+  /**
+   * Whether the workloads that tokens with a scope have created count as public clients. They then reach no
+   * private address outside the scope's own networks, except in `private_ranges`.
+   *
+   * @generated from field: bool is_contained = 4;
+   */
+  isContained: boolean;
+
+  /**
+   * Private addresses that contained workloads may reach, such as "10.0.5.0/24".
+   *
+   * @generated from field: repeated string private_ranges = 5;
+   */
+  privateRanges: string[];
+
+  /**
+   * A policy that tightens the cluster's policy for this scope. Empty if the scope has none.
+   *
+   * @generated from field: string policy = 6;
+   */
+  policy: string;
+
+  /**
+   * Whether the scope's workloads are stopped, and its tokens can only read.
+   *
+   * @generated from field: bool is_suspended = 7;
+   */
+  isSuspended: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.ScopeRules.
+ * Use `create(ScopeRulesSchema)` to create a new message.
+ */
+export const ScopeRulesSchema: GenMessage<ScopeRules> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_token, 2);
 
 /**
  * An API token as the cluster stores it, in the record api-token/NAME.
@@ -168,7 +236,7 @@ export type TokenRecord = Message<"hypercore.v1.TokenRecord"> & {
  * Use `create(TokenRecordSchema)` to create a new message.
  */
 export const TokenRecordSchema: GenMessage<TokenRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 2);
+  messageDesc(file_hypercore_v1_token, 3);
 
 /**
  * @generated from message hypercore.v1.CreateTokenRequest
@@ -238,7 +306,7 @@ export type CreateTokenRequest = Message<"hypercore.v1.CreateTokenRequest"> & {
  * Use `create(CreateTokenRequestSchema)` to create a new message.
  */
 export const CreateTokenRequestSchema: GenMessage<CreateTokenRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 3);
+  messageDesc(file_hypercore_v1_token, 4);
 
 /**
  * @generated from message hypercore.v1.CreateTokenResponse
@@ -266,7 +334,7 @@ export type CreateTokenResponse = Message<"hypercore.v1.CreateTokenResponse"> & 
  * Use `create(CreateTokenResponseSchema)` to create a new message.
  */
 export const CreateTokenResponseSchema: GenMessage<CreateTokenResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 4);
+  messageDesc(file_hypercore_v1_token, 5);
 
 /**
  * Each field that is absent leaves the token's value unchanged, also within `limits`.
@@ -312,7 +380,7 @@ export type UpdateTokenRequest = Message<"hypercore.v1.UpdateTokenRequest"> & {
  * Use `create(UpdateTokenRequestSchema)` to create a new message.
  */
 export const UpdateTokenRequestSchema: GenMessage<UpdateTokenRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 5);
+  messageDesc(file_hypercore_v1_token, 6);
 
 /**
  * A list that replaces the token's list.
@@ -331,7 +399,7 @@ export type UpdateTokenRequest_Values = Message<"hypercore.v1.UpdateTokenRequest
  * Use `create(UpdateTokenRequest_ValuesSchema)` to create a new message.
  */
 export const UpdateTokenRequest_ValuesSchema: GenMessage<UpdateTokenRequest_Values> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 5, 0);
+  messageDesc(file_hypercore_v1_token, 6, 0);
 
 /**
  * @generated from message hypercore.v1.UpdateTokenResponse
@@ -355,7 +423,7 @@ export type UpdateTokenResponse = Message<"hypercore.v1.UpdateTokenResponse"> & 
  * Use `create(UpdateTokenResponseSchema)` to create a new message.
  */
 export const UpdateTokenResponseSchema: GenMessage<UpdateTokenResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 6);
+  messageDesc(file_hypercore_v1_token, 7);
 
 /**
  * @generated from message hypercore.v1.ShowTokenRequest
@@ -368,7 +436,7 @@ export type ShowTokenRequest = Message<"hypercore.v1.ShowTokenRequest"> & {
  * Use `create(ShowTokenRequestSchema)` to create a new message.
  */
 export const ShowTokenRequestSchema: GenMessage<ShowTokenRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 7);
+  messageDesc(file_hypercore_v1_token, 8);
 
 /**
  * @generated from message hypercore.v1.ShowTokenResponse
@@ -409,7 +477,7 @@ export type ShowTokenResponse = Message<"hypercore.v1.ShowTokenResponse"> & {
  * Use `create(ShowTokenResponseSchema)` to create a new message.
  */
 export const ShowTokenResponseSchema: GenMessage<ShowTokenResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 8);
+  messageDesc(file_hypercore_v1_token, 9);
 
 /**
  * @generated from message hypercore.v1.ListTokensRequest
@@ -422,7 +490,7 @@ export type ListTokensRequest = Message<"hypercore.v1.ListTokensRequest"> & {
  * Use `create(ListTokensRequestSchema)` to create a new message.
  */
 export const ListTokensRequestSchema: GenMessage<ListTokensRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 9);
+  messageDesc(file_hypercore_v1_token, 10);
 
 /**
  * @generated from message hypercore.v1.ListTokensResponse
@@ -439,7 +507,7 @@ export type ListTokensResponse = Message<"hypercore.v1.ListTokensResponse"> & {
  * Use `create(ListTokensResponseSchema)` to create a new message.
  */
 export const ListTokensResponseSchema: GenMessage<ListTokensResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 10);
+  messageDesc(file_hypercore_v1_token, 11);
 
 /**
  * @generated from message hypercore.v1.RemoveTokenRequest
@@ -456,7 +524,7 @@ export type RemoveTokenRequest = Message<"hypercore.v1.RemoveTokenRequest"> & {
  * Use `create(RemoveTokenRequestSchema)` to create a new message.
  */
 export const RemoveTokenRequestSchema: GenMessage<RemoveTokenRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 11);
+  messageDesc(file_hypercore_v1_token, 12);
 
 /**
  * @generated from message hypercore.v1.RemoveTokenResponse
@@ -475,7 +543,7 @@ export type RemoveTokenResponse = Message<"hypercore.v1.RemoveTokenResponse"> & 
  * Use `create(RemoveTokenResponseSchema)` to create a new message.
  */
 export const RemoveTokenResponseSchema: GenMessage<RemoveTokenResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 12);
+  messageDesc(file_hypercore_v1_token, 13);
 
 /**
  * @generated from message hypercore.v1.ReplaceApiKeyRequest
@@ -488,7 +556,7 @@ export type ReplaceApiKeyRequest = Message<"hypercore.v1.ReplaceApiKeyRequest"> 
  * Use `create(ReplaceApiKeyRequestSchema)` to create a new message.
  */
 export const ReplaceApiKeyRequestSchema: GenMessage<ReplaceApiKeyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 13);
+  messageDesc(file_hypercore_v1_token, 14);
 
 /**
  * @generated from message hypercore.v1.ReplaceApiKeyResponse
@@ -507,7 +575,7 @@ export type ReplaceApiKeyResponse = Message<"hypercore.v1.ReplaceApiKeyResponse"
  * Use `create(ReplaceApiKeyResponseSchema)` to create a new message.
  */
 export const ReplaceApiKeyResponseSchema: GenMessage<ReplaceApiKeyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_token, 14);
+  messageDesc(file_hypercore_v1_token, 15);
 
 /**
  * API tokens of persons and programs, valid on every node of the cluster.
