@@ -67,7 +67,7 @@ Deno.test("the limits of a token hold for its whole scope, on every node", async
   await t.step("dry runs and workloads without limits are rejected, whoever asks", async () => {
     const large = { template: { ...WEB, milliCpus: 200_000, cores: 200 } };
     for (const token of [acme, ROOT]) {
-      const message = /limits "acme-\*" to 1 vCPU, and this would make 200 vCPUs/;
+      const message = /the scope "acme-\*" is limited to 1 vCPU, and this would make 200 vCPUs/;
       await assert.rejects(deploy("acme-a", large, { dryRun: true, token }), message);
     }
     await assert.rejects(spawn("acme-a", n1, { memory: 2048, dryRun: true }), /2048 MiB of memory/);

@@ -1,18 +1,17 @@
 /**
- * Enforces the limits of API tokens on their scopes, whoever changes a workload in them. A workload counts
+ * Enforces the limits of scopes, whoever changes a workload in them. A workload counts
  * from the moment it is accepted until it is removed, also while it is stopped, asleep or on a dead node.
  * Starts, wake-ups, moves, failovers and restores therefore need no check.
  */
 
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import type { ApiToken, TokenLimits } from "../../../proto/gen/hypercore/v1/token_pb.ts";
+import type { TokenLimits } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { countOf } from "../../../runtime/lib/wording/amounts.ts";
-import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { Records } from "../../cluster/records/records.ts";
-import { isExpired, storedTokens } from "../../cluster/secrets/token_records.ts";
+import { scopesOf } from "../../cluster/secrets/scope_records.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
 import { type Locks, takeWithin } from "../../cluster/state/locks.ts";
@@ -20,20 +19,20 @@ import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import { askNodes } from "../../rpc/ask_nodes.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 import { usesFreeMemory, usesIdleCpus } from "../../spec/resources.ts";
-import { scopeCovers, scopeKey } from "../../spec/scope_names.ts";
+import { scopeCovers } from "../../spec/scope_names.ts";
 import { quotaUse } from "../../trust/policy/candidates.ts";
 
 /** How long a change waits for another one in its scope, which may be pulling an image, in milliseconds. */
 const LOCK_WAIT_MS = 120_000;
 
-/** An amount of each resource that a token can limit. */
+/** An amount of each resource that a scope can limit. */
 export interface ScopeUse {
   milliCpus: number;
   memoryBytes: number;
   replicas: number;
 }
 
-/** The resources that a token can limit. A limit of 0 means none. */
+/** The resources that a scope can limit. A limit of 0 means none. */
 const RESOURCES: readonly {
   key: keyof ScopeUse;
   limitIn(limits: TokenLimits): number;
@@ -73,7 +72,6 @@ export interface ScopeLimitsOptions {
     revisions: { get(name: string, key: string): { services: readonly ServiceRelease[] } | undefined };
   };
   signal: AbortSignal;
-  nowMs(): number;
 }
 
 /** A new revision of an application, or a new single workload or job. */
@@ -129,13 +127,13 @@ export class ScopeLimits {
   /** Returns why a demand is rejected according to what this node knows now; undefined if it fits. */
   refusal(demand: Demand): RuntimeError | undefined {
     const { owner, services, started = [], action } = demand;
-    for (const { name, scope, limits } of this.#tokensOf(owner)) {
+    for (const { scope, limits } of this.#limitsOf(owner)) {
       const asked = askedBy(demand);
       const others = this.used(scope, services && owner);
       for (const { key, limitIn, format, unlimited } of RESOURCES) {
-        const limit = limitIn(limits!);
+        const limit = limitIn(limits);
         if (limit === 0) continue;
-        const rule = `the token "${name}" limits "${scope}" to ${format(limit)}`;
+        const rule = `the scope "${scope}" is limited to ${format(limit)}`;
         const open = started.find(({ template }) => unlimited?.matches(template!));
         if (open !== undefined) {
           const remedy = `set ${unlimited!.composeKey} in its Compose file`;
@@ -145,7 +143,7 @@ export class ScopeLimits {
         if (total <= limit || !this.#grows(demand, key)) continue;
         const reason =
           `${rule}, and this would make ${format(total)}; lower the request, scale down or remove other ` +
-          `workloads, or have the limit raised with "${commandLine`hypercore token update ${name}`}"`;
+          `workloads, or have the limit raised with "hypercore token update"`;
         return cannot(action, "exhausted", reason);
       }
     }
@@ -165,9 +163,9 @@ export class ScopeLimits {
   async reserve(demand: Demand, signal = this.#options.signal): Promise<AsyncDisposable> {
     const { core, locks, states, recordSync } = this.#options;
     await using held = new AsyncDisposableStack();
-    const scopes = new Set(this.#tokensOf(demand.owner).map(({ scope }) => scopeKey(scope)));
-    if (scopes.size > 0 && RESOURCES.some(({ key }) => this.#grows(demand, key))) {
-      for (const scope of [...scopes].sort()) {
+    const scopes = this.#limitsOf(demand.owner).map(({ scope }) => scope);
+    if (scopes.length > 0 && RESOURCES.some(({ key }) => this.#grows(demand, key))) {
+      for (const scope of scopes.sort()) {
         const take = () => locks.take(`scope/${scope}`, demand.action);
         const lock = await takeWithin(take, { timeoutMs: LOCK_WAIT_MS, signal });
         if (lock.kind === "held") {
@@ -187,11 +185,10 @@ export class ScopeLimits {
     return held.move();
   }
 
-  /** Returns the valid tokens whose limits apply to an application or single workload. */
-  #tokensOf(owner: string): ApiToken[] {
-    const { records, nowMs } = this.#options;
-    return storedTokens(records).filter((token) =>
-      token.limits !== undefined && scopeCovers(token.scope, owner) && !isExpired(token, nowMs())
+  /** Returns the scopes whose limits apply to an application or single workload. */
+  #limitsOf(owner: string): { scope: string; limits: TokenLimits }[] {
+    return scopesOf(this.#options.records, owner).flatMap(({ scope, limits }) =>
+      limits !== undefined && RESOURCES.some(({ limitIn }) => limitIn(limits) > 0) ? [{ scope, limits }] : []
     );
   }
 
