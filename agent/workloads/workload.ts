@@ -139,6 +139,8 @@ export class Workload {
   hasWrittenToSocket = false;
   /** Whether the workload runs only while this node holds its lease; see agent/scheduling/workers/mod.ts. */
   isSingleWorker = false;
+  /** Whether the workload was seen to listen on a socket. A restart closes that socket only for a moment. */
+  hasListened = false;
   /** Why the edits of the workload's mounted files could not be stored for other nodes. */
   copyProblem?: string;
   /** Set while the workload is evicted, because a fault of the node keeps it from serving. */

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { create, fromBinary, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
 import { REVISION } from "../../agent/apps/store/keys.ts";
+import { MemoryFence } from "../../agent/storage/volumes/testing.ts";
 import {
   AppRevisionSchema,
   AppService,
@@ -133,4 +134,28 @@ Deno.test("a single worker stops before its successor starts, and a server does 
     assert.deepEqual([...overlapped].sort(), ["eager:1", "labeled:1", "listening:1", "port:1"]);
     assert.notEqual(instanceOf("cron").nodeName, nodeName);
   });
+});
+
+Deno.test("a server without ports keeps running until its successor does, also right after its start", async () => {
+  await using cluster = await startNodes(["n1", "n2", "n3"], () => ({
+    cluster: { respawn: true },
+    parts: { workerFence: new MemoryFence() },
+  }));
+  const { nodes } = cluster;
+  const { core } = nodes[0].running.cluster;
+  const runningAtStart: number[] = [];
+  for (const { engine } of nodes) {
+    const create = engine.create.bind(engine);
+    engine.create = async (spec, options) => {
+      const all = (await Promise.all(nodes.map(({ engine }) => engine.list()))).flat();
+      runningAtStart.push(all.filter(({ status }) => status === "running").length);
+      return await create(spec, options);
+    };
+  }
+  await nodes[0].call("cluster.services.api.ClusterService/Spawn", { imageRef: "web:1", memory: 64 });
+  const { workload: { id } } = await until("it is listed", () => core.list()[0]);
+  for (let moves = 0; moves < 2; moves++) {
+    await Array.fromAsync(clientOf(nodes[0], ClusterAdminService).move({ id, minUptimeMs: 1 }));
+  }
+  assert.deepEqual(runningAtStart, [0, 1, 1]);
 });

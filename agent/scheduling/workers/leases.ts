@@ -120,7 +120,9 @@ export class WorkerLeases implements AsyncDisposable {
     return repeat(() => {
       for (const [workload, { lease: { endMs } }] of this.#claims) {
         if (endMs === undefined) continue;
-        if (endMs - fence.nowMs() <= STOP_MS || this.#isOutranked(workload)) this.#stop(workload);
+        const mustStop = endMs - fence.nowMs() <= STOP_MS || this.#isOutranked(workload);
+        // The workload may have turned out to be a server since the last round.
+        if (mustStop && workers.list().includes(workload)) this.#stop(workload);
       }
       if (fence.nowMs() >= searchMs) {
         searchMs = fence.nowMs() + RENEW_MS;
@@ -227,12 +229,16 @@ export class WorkerLeases implements AsyncDisposable {
     return endMs > fence.nowMs() && (phase !== "backing-off" || manager.isBusy(id));
   }
 
-  /** Reports whether another node's instance takes precedence (rule 3c), and so is to get the lease. */
+  /**
+   * Reports whether another node's instance takes precedence (rule 3c), and so is to get the lease. An instance
+   * that runs as a server wants no lease.
+   */
   #isOutranked({ id, phase }: Workload): boolean {
     const { core, nodeId } = this.#options;
     const [best] = core.reads.instances(id);
-    return phase !== "stopping" && best?.isLive === true && best.nodeId !== nodeId &&
-      best.workload.status !== "stopping";
+    if (phase === "stopping" || best?.isLive !== true || best.nodeId === nodeId) return false;
+    const { status, isSingleWorker } = best.workload;
+    return status === "running" ? isSingleWorker : status !== "stopping";
   }
 
   /** Asks for leases, and releases the other leases of the previous round. Returns each voter's response, by key. */

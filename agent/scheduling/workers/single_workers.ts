@@ -34,8 +34,6 @@ export function mayNeedLease({ record: { request }, spec }: Workload): boolean {
 /** Finds the single workers of this node that another node could replace. */
 export class SingleWorkers {
   readonly #options: SingleWorkersOptions;
-  /** The workloads that were seen to listen on a socket. A restart closes that socket only for a moment. */
-  readonly #listeners = new WeakSet<Workload>();
 
   constructor(options: SingleWorkersOptions) {
     this.#options = options;
@@ -61,13 +59,12 @@ export class SingleWorkers {
   /** Finds out which of the workers listen on a socket that counts as traffic, and so are servers. */
   async findServers(): Promise<void> {
     const asked = this.list().filter((each) => this.#countsSockets(each));
-    const ids = await this.#options.manager.findListeners(asked.map(({ id }) => id));
-    for (const each of asked) if (ids.includes(each.id)) this.#listeners.add(each);
+    await this.#options.manager.findListeners(asked.map(({ id }) => id));
   }
 
   #isWorker(workload: Workload): boolean {
     const { replica } = workload.spec;
-    if (this.#listeners.has(workload) && this.#countsSockets(workload)) return false;
+    if (workload.hasListened && this.#countsSockets(workload)) return false;
     if (replica === undefined) return this.#options.settings.current.respawns;
     // During a rollout both revisions count. If one of them lets the replicas overlap, neither may wait for the other.
     const versions = this.#services(replica.application).filter(({ name }) => name === replica.service);
