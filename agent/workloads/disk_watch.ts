@@ -104,7 +104,6 @@ interface Measured {
    * before the first measurement.
    */
   last?: { atMs: number; tookMs: number; hasFailed: boolean };
-  usage?: DiskUsage;
 }
 
 /**
@@ -185,9 +184,9 @@ export class DiskWatch implements AsyncDisposable {
         guard.finish(id, usage && usageOn(disk, { usage, levels })[resource]);
       }
       const measured = this.#measured.get(id);
-      if (measured !== undefined) {
-        Object.assign(measured, { pending: undefined, usage: usage ?? measured.usage });
-      }
+      if (measured !== undefined) measured.pending = undefined;
+      const workload = this.#context.workloads.get(id);
+      if (workload !== undefined && usage !== undefined) workload.diskUsage = usage;
     }
     const longCount =
       [...this.#measured].filter(([id, { last = NEVER }]) => workloads.get(id) && last.tookMs >= LONG_MS)
@@ -279,7 +278,8 @@ export class DiskWatch implements AsyncDisposable {
    */
   #isDue(id: string, longCount: number): boolean {
     const workload = this.#context.workloads.get(id)!;
-    const { pending, last = NEVER, usage, version } = this.#measured.get(id)!;
+    const { pending, last = NEVER, version } = this.#measured.get(id)!;
+    const usage = workload.diskUsage;
     if (pending !== undefined || workload.container === undefined) return false;
     const elapsedMs = this.#context.options.steadyMs() - last.atMs;
     if (last.hasFailed && elapsedMs < RETRY_MS) return false;
@@ -351,7 +351,7 @@ export class DiskWatch implements AsyncDisposable {
     if (ids.length === 0) return;
     const { ballast } = this.#context.options;
     const stops = ids.map((id) => {
-      const { usage } = this.#measured.get(id)!;
+      const usage = this.#context.workloads.get(id)?.diskUsage;
       const used = usage === undefined ? 0 : sumOf(usage.layer, usage.volumes, usage.other)[resource];
       const reason = resource === "bytes"
         ? `it was filling the disk of its node: its files take at least ${formatSize(used)}`
@@ -403,7 +403,7 @@ export class DiskWatch implements AsyncDisposable {
       const limit = limitOf(workload);
       if (limit === undefined || workload.phase !== "running") continue;
       const own = await this.#context.options.engine.ownDiskLevel(workload.id);
-      const warning = warningOf(limit, { own, volumes: this.#measured.get(workload.id)?.usage?.volumes });
+      const warning = warningOf(limit, { own, volumes: workload.diskUsage?.volumes });
       if (warning !== undefined && workload.diskWarning === undefined) {
         this.#context.emit("disk-nearly-full", workload.id, warning);
       }

@@ -1,3 +1,4 @@
+import type { DiskUsage } from "../../runtime/kernel/disk_level.ts";
 import type {
   BackupPolicy,
   Stall,
@@ -135,6 +136,8 @@ export class Workload {
   bootedFromMs?: number;
   /** Warning that the workload is near its disk limit; absent otherwise. */
   diskWarning?: string;
+  /** The latest measurement of the workload's files and volumes; absent before the first. */
+  diskUsage?: DiskUsage;
   /** Whether the workload has tried to change something through Docker's socket since the agent started. */
   hasWrittenToSocket = false;
   /** Whether the workload runs only while this node holds its lease; see agent/scheduling/workers/mod.ts. */
@@ -365,6 +368,12 @@ export class Workload {
     this.hasWrittenToSocket = true;
     this.version++;
     this.#changed(this);
+  }
+
+  /** Disk space of the files outside volumes, with the log, in bytes. A disk of its own counts whole. */
+  get fileBytes(): number {
+    const { layer, other } = this.diskUsage ?? {};
+    return (layer?.bytes ?? 0) + (other?.bytes ?? 0) + (this.spec.diskBytes ?? 0);
   }
 
   setDiskWarning(warning: string | undefined): void {
