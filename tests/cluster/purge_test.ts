@@ -108,7 +108,7 @@ Deno.test("remove --purge deletes all that an application owns, and nothing else
       );
       assert.deepEqual(
         n2.running.records.list("").map(({ key }) => key).filter((key) => /wiki|^folder/.test(key)),
-        ["name-owner/wiki"],
+        ["name-owner/wiki@purged"],
       );
     },
   );

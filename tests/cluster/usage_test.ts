@@ -42,9 +42,9 @@ Deno.test("usage outlives workloads and nodes, and each owner sees only its own"
   await deploy("acme-shop", n2);
   await run("spawn web:1 --name blog --memory 64 --node n3");
   await untilCounted(2);
-  const token = `--token ${
-    JSON.parse(await run("token create acme --role read --scope acme-* --json")).token
-  }`;
+  const newToken = async () =>
+    `--token ${JSON.parse(await run("token create acme --role read --scope acme-* --json")).token}`;
+  let token = await newToken();
 
   await t.step("a token with a scope sees only its scope", async () => {
     assert.deepEqual(await names(), ["acme-shop", "blog"]);
@@ -81,15 +81,25 @@ Deno.test("usage outlives workloads and nodes, and each owner sees only its own"
     assert.match(await run("usage --until 100d", 1), /usage is kept for 90 days/);
   });
 
-  await t.step("after a purge, only a token without a scope sees the earlier usage", async () => {
+  await t.step("the purge of an application leaves it in its tenant's bill", async () => {
     await run("remove --purge --yes acme-shop");
     await untilRecordsAgree(nodes);
-    assert.deepEqual(await names(token), []);
-    await deploy("acme-shop", n1);
-    await untilCounted(3);
-    assert.deepEqual((await usage(token)).usage.map(({ ownedSinceMs }) => ownedSinceMs > 0), [true]);
-    assert.deepEqual(await names("acme-shop"), ["acme-shop", "acme-shop"]);
+    assert.deepEqual(await names(token), ["acme-shop"]);
   });
+
+  await t.step(
+    "after the purge of a scope, only a token without a scope sees the earlier usage",
+    async () => {
+      await run("remove --purge --yes --scope acme-*");
+      token = await newToken();
+      await untilRecordsAgree(nodes);
+      assert.deepEqual(await names(token), []);
+      await deploy("acme-shop", n1);
+      await untilCounted(3);
+      assert.deepEqual((await usage(token)).usage.map(({ ownedSinceMs }) => ownedSinceMs > 0), [true]);
+      assert.deepEqual(await names("acme-shop"), ["acme-shop", "acme-shop"]);
+    },
+  );
 
   await t.step("a volume is counted while nothing uses it", async () => {
     await run("volume create wiki_pages --node n1");

@@ -34,7 +34,7 @@ const DEFAULT_INCIDENTS = 10, DEFAULT_EVENTS = 1_000;
 
 type Store = Pick<HistoryStore, "coverage" | "events" | "incidents">;
 type Apps = Pick<AppStore, "idsOf">;
-type Sources = { apps: Apps; owners: Pick<NameOwners, "ownedSinceMs"> };
+type Sources = { apps: Apps; owners: Pick<NameOwners, "purgedAtMs"> };
 
 /** Serves this node's history to clients. */
 export function historyApi(store: Store, sources: Sources): ClientApi {
@@ -114,6 +114,6 @@ function within<T extends StoredEvent | StoredIncident>(
   return entries.filter((entry: StoredEvent | StoredIncident) => {
     const [name] = entry.name.split("/");
     return scope.covers(name) &&
-      ("atMs" in entry ? entry.atMs : entry.startedAtMs) > owners.ownedSinceMs(name);
+      ("atMs" in entry ? entry.atMs : entry.startedAtMs) > owners.purgedAtMs(name);
   });
 }

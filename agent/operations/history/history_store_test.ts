@@ -177,7 +177,7 @@ Deno.test("a node gets the history of another one on its own clock", async () =>
 });
 
 function sourcesWith(ids: string[]) {
-  return { apps: { idsOf: () => ids }, owners: { ownedSinceMs: () => 0 } };
+  return { apps: { idsOf: () => ids }, owners: { purgedAtMs: () => 0 } };
 }
 
 Deno.test("responses have a limited number of events and incidents, and say so", async () => {

@@ -32,7 +32,7 @@ export interface OffsiteOptions extends ResticNode {
   offsiteRecords: OffsiteRecords;
   volumes: Pick<NodeVolumes, "create" | "operations">;
   volumeRecords: Pick<VolumeRecords, "holders">;
-  owners: Pick<NameOwners, "ownedSinceMs">;
+  owners: Pick<NameOwners, "purgedAtMs">;
   /** Clock that decides when backups are due, in milliseconds since the Unix epoch. */
   scheduleClock: () => number;
   /** Aborts when the agent stops. */
@@ -255,7 +255,7 @@ export class Offsite {
   /** Reports whether a client may read the backup of a volume. A scope gets none of a name's former owner. */
   #isReadable({ name, atMs }: { name: string; atMs: number }, scope: BackupChoice["scope"]): boolean {
     if (scope === undefined) return true;
-    return scope.owns(name) && atMs > this.#options.owners.ownedSinceMs(ownerOfResource(name));
+    return scope.owns(name) && atMs > this.#options.owners.purgedAtMs(ownerOfResource(name));
   }
 
   /** Returns the snapshots without those of the volumes of which a client may read no backup. */

@@ -54,7 +54,7 @@ export interface PurgeOptions extends RecordSources, NodeRemainsOptions {
   secrets: Pick<SecretRecords, "remove">;
   deleteOffsite: DeleteApplication;
   grants: Pick<ApplicationGrants, "withdrawAll">;
-  owners: Pick<NameOwners, "end">;
+  owners: Pick<NameOwners, "end" | "notePurge">;
 }
 
 type Call = OnBehalf & {
@@ -263,7 +263,7 @@ export class Purge {
     if (!hasHome) await registers.records.homes.assign(application, undefined);
     await folders.forget(application);
     await store.forgetRemoved(application);
-    await this.#options.owners.end(application);
+    await this.#options.owners.notePurge(application);
   }
 
   /** Runs one deletion. If it fails, records the problem so that the other deletions can continue. */

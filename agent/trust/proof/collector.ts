@@ -38,7 +38,7 @@ export interface CollectorOptions {
     newest(id: string): AnnouncedProof | undefined;
   };
   /** Knows when the previous owner of an application's or workload's name was deleted. */
-  owners: { ownedSinceMs(name: string): number };
+  owners: { purgedAtMs(name: string): number };
 }
 
 /** A log as its node has sent it. */
@@ -171,7 +171,7 @@ export class ProofCollector {
   /** The proofs of a removed workload belong to its name's owner, unless they are those of an earlier owner. */
   #isInScope({ id, name, firstAtMs }: LogOrigin, scope: Scope): boolean {
     if (this.#instancesOf(id).length > 0) return scope.includes(id);
-    return scope.coversWorkload(name) && firstAtMs >= this.#options.owners.ownedSinceMs(name.split("/")[0]);
+    return scope.coversWorkload(name) && firstAtMs >= this.#options.owners.purgedAtMs(name.split("/")[0]);
   }
 
   /** Returns the highest generation of a workload for which a node has published a proof, or 0. */

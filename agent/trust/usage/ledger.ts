@@ -1,4 +1,5 @@
 import type { ProofBody } from "../proof/body.ts";
+import type { NameOwners } from "./owners.ts";
 import {
   DAY_MS,
   emptyHours,
@@ -10,7 +11,10 @@ import {
   type UsageBody,
 } from "./record.ts";
 
-/** Maximum number of records of a node for one day. Further names are added up as {@linkcode OTHER_NAMES}. */
+/**
+ * Maximum number of names with a record of their own, for one node and day. Further names are added up under the
+ * pattern of their scope, such as "acme-*", or else as {@linkcode OTHER_NAMES}.
+ */
 export const MAX_NAMES_PER_DAY = 10_000;
 export const OTHER_NAMES = "(others)";
 
@@ -43,9 +47,15 @@ export class Ledger {
   /** The sums by day and account. */
   readonly #days = new Map<number, Map<string, UsageBody>>();
   readonly #lastDays: Map<string, number>;
+  readonly #owners: Pick<NameOwners, "patternOf">;
 
-  constructor(nodeId: string, { openFromMs, open, lastDays }: LedgerState) {
+  constructor(
+    nodeId: string,
+    { openFromMs, open, lastDays }: LedgerState,
+    owners: Pick<NameOwners, "patternOf">,
+  ) {
     this.#nodeId = nodeId;
+    this.#owners = owners;
     this.#openFromMs = openFromMs;
     this.#lastDays = new Map(lastDays);
     for (const body of open) this.#day(body.day_ms).set(keyOf(body), body);
@@ -134,7 +144,8 @@ export class Ledger {
     const day = this.#day(dayMs);
     const wanted = { name, owned_since_ms: ownedSinceMs };
     const fits = day.size < MAX_NAMES_PER_DAY || day.has(keyOf(wanted));
-    const owner = fits ? wanted : { name: OTHER_NAMES, owned_since_ms: 0 };
+    const sum = fits ? name : this.#owners.patternOf(name);
+    const owner = sum === undefined ? { name: OTHER_NAMES, owned_since_ms: 0 } : { ...wanted, name: sum };
     const empty = () => emptyUsage({ node: this.#nodeId, ...owner, day_ms: dayMs, prev_day_ms: 0 });
     return day.getOrInsertComputed(keyOf(owner), empty);
   }

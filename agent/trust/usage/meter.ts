@@ -28,7 +28,7 @@ export interface MeterOptions {
   nodeName: string;
   logs: ProofLogs;
   store: UsageStore;
-  owners: Pick<NameOwners, "ownedSinceMs">;
+  owners: Pick<NameOwners, "ownedSinceMs" | "patternOf">;
   /** Returns the name for which a workload's usage is counted; undefined if the workload is not on this node. */
   nameOf(workloadId: string): string | undefined;
   proofIntervalMs: number;
@@ -73,7 +73,7 @@ export class Meter {
   private constructor(options: MeterOptions, state: MeterState) {
     this.#options = options;
     this.#progress = state.progress;
-    this.#ledger = new Ledger(options.identity.nodeId, state.ledger);
+    this.#ledger = new Ledger(options.identity.nodeId, state.ledger, options.owners);
   }
 
   /** Loads the meter's state. If it is damaged, continues from the signed sums. */
@@ -83,7 +83,8 @@ export class Meter {
     if (stored !== undefined) return stored;
     const newest = store.days().filter(({ nodeId }) => nodeId === identity.nodeId)
       .sort((a, b) => b.writtenMs - a.writtenMs).at(0);
-    const { firstMs = startedMs, wasUpgraded = false, writtenMs: floorMs = startedMs } = newest ?? {};
+    const { firstMs = startedMs, wasUpgraded = false } = newest ?? {};
+    const floorMs = newest === undefined ? startedMs : newest.countedMs + options.proofIntervalMs;
     const meter = new Meter(options, {
       progress: { firstMs, wasUpgraded, floorMs, logs: {}, traffic: {}, volumes: {} },
       ledger: { openFromMs: Infinity, open: [], lastDays: [] },
@@ -203,14 +204,15 @@ export class Meter {
     }
   }
 
-  async #writeDays(writtenMs: number): Promise<void> {
+  async #writeDays(atMs: number): Promise<void> {
     const { store, identity, identity: { nodeId }, nodeName, proofIntervalMs } = this.#options;
     const { firstMs, wasUpgraded } = this.#progress;
     const signer = canonicalJson(identityFields(identity));
     const known = signer === this.#signedWith ? this.#signed : undefined;
     const signed = new Map<string, string>();
-    const oldestMs = Math.max(this.#ledger.openFromMs, startOf(writtenMs - RETENTION_MS, DAY_MS));
-    for (let dayMs = oldestMs; dayMs <= writtenMs; dayMs += DAY_MS) {
+    const oldestMs = Math.max(this.#ledger.openFromMs, startOf(atMs - RETENTION_MS, DAY_MS));
+    const writtenMs = store.nextVersion(nodeId, atMs);
+    for (let dayMs = oldestMs; dayMs <= atMs; dayMs += DAY_MS) {
       const records: { name: string; line: string }[] = [];
       for (const body of this.#ledger.bodiesOf(dayMs).sort((a, b) => compareTexts(a.name, b.name))) {
         const key = JSON.stringify(body);
@@ -218,7 +220,7 @@ export class Meter {
         records.push({ name: body.name, line: signed.get(key)! });
         if (signed.size % SIGNED_PER_TURN === 0) await nextTurn();
       }
-      const times = { dayMs, firstMs, writtenMs, countedMs: writtenMs - proofIntervalMs };
+      const times = { dayMs, firstMs, writtenMs, countedMs: atMs - proofIntervalMs };
       const day = create(UsageDaySchema, { nodeId, nodeName, ...times, wasUpgraded, isLast: this.#isLast });
       // The key may have been rotated meanwhile, and the newest identity covers all earlier keys.
       await store.write(day, { identity: canonicalJson(identityFields(identity)), records });
@@ -229,7 +231,7 @@ export class Meter {
 
   /** Lets the sums of the closed days since `fromMs` grow again. */
   async #reopen(fromMs: number): Promise<void> {
-    const { store, identity: { nodeId } } = this.#options;
+    const { store, owners, identity: { nodeId } } = this.#options;
     const { openFromMs, open, lastDays } = this.#ledger.state;
     const bodies: UsageBody[] = [];
     for (const day of store.days()) {
@@ -238,7 +240,7 @@ export class Meter {
         bodies.push(...records.flatMap((line) => peekUsage(line) ?? []));
       }
     }
-    this.#ledger = new Ledger(nodeId, { openFromMs: fromMs, open: [...bodies, ...open], lastDays });
+    this.#ledger = new Ledger(nodeId, { openFromMs: fromMs, open: [...bodies, ...open], lastDays }, owners);
   }
 
   /** Returns the ledger for a change. */

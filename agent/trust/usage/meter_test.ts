@@ -36,7 +36,10 @@ class Bench implements Disposable {
       nodeName: "n1",
       logs: this.logs,
       store: this.store,
-      owners: { ownedSinceMs: (_name, atMs = Infinity) => atMs >= this.purgedMs ? this.purgedMs : 0 },
+      owners: {
+        ownedSinceMs: (_name, atMs = Infinity) => atMs >= this.purgedMs ? this.purgedMs : 0,
+        patternOf: () => undefined,
+      },
       nameOf: (id) => id === "live" ? "shop" : undefined,
       proofIntervalMs: 60_000,
       startedMs: this.nowMs,
@@ -249,13 +252,20 @@ Deno.test("days are deleted after 90 days, and the oldest beyond the size limit"
   assert.deepEqual([kept(), bench.store.keepsFromMs], [[3], DAY + 3 * DAY_MS]);
 });
 
-Deno.test("names beyond the limit of a day are added up together", () => {
-  const ledger = new Ledger("n1", { openFromMs: DAY, open: [], lastDays: [] });
+Deno.test("names beyond the limit of a day are added up by scope", () => {
+  const patternOf = (name: string) => name.startsWith("acme-") ? "acme-*" : undefined;
+  const ledger = new Ledger("n1", { openFromMs: DAY, open: [], lastDays: [] }, { patternOf });
   for (let i = 0; i < MAX_NAMES_PER_DAY + 2; i++) {
     ledger.add({ name: `w${i}`, ownedSinceMs: 0 }, { fromMs: DAY, cpu_us: 1 });
   }
-  const { name, cpu_us } = ledger.bodiesOf(DAY).at(-1)!;
-  assert.deepEqual([name, cpu_us[0]], [OTHER_NAMES, 2]);
+  for (const name of ["acme-shop", "acme-blog"]) {
+    ledger.add({ name, ownedSinceMs: 7 }, { fromMs: DAY, cpu_us: 2 });
+  }
+  const sums = ledger.bodiesOf(DAY).slice(MAX_NAMES_PER_DAY);
+  assert.deepEqual(sums.map((each) => [each.name, each.owned_since_ms, each.cpu_us[0]]), [
+    [OTHER_NAMES, 0, 2],
+    ["acme-*", 7, 4],
+  ]);
 });
 
 Deno.test("a workload is counted for its application, schedule, name or id", () => {

@@ -37,27 +37,37 @@ export async function measureTraffic(meter: Meter, { manager, engine }: UsageSou
   );
 }
 
+/** Returns the names for which this node has a workload or a volume. */
+export async function presentNames(sources: UsageSources): Promise<string[]> {
+  const workloads = sources.manager.list().map(({ id, spec }) => usageName(id, specObject(spec)));
+  return [...workloads, ...(await namedVolumes(sources)).map(({ name }) => name)];
+}
+
 /** Counts the volumes whose primary is this node, whether or not a workload uses them. */
 export async function measureVolumes(
   meter: Meter,
   sources: UsageSources & { signal: AbortSignal },
 ): Promise<void> {
+  await meter.countVolumes(await namedVolumes(sources), async (due) => {
+    const sizes = await readableSizes(due.flatMap(({ path }) => path ?? []), sources);
+    return due.map(({ path }) => path === undefined ? undefined : sizes.get(path));
+  });
+}
+
+/** Returns the volumes whose primary is this node, each with the name for which it is counted. */
+async function namedVolumes(sources: UsageSources): Promise<{ id: string; name: string; path?: string }[]> {
   const { manager, apps } = sources;
   const volumes = await manager.volumes();
   const declared = new Map<string, string>();
   for (const [application, { claims }] of volumes.length > 0 ? apps.directories.all() : []) {
     for (const id of claims?.declaredVolumeIds ?? []) declared.set(id, application);
   }
-  const counted = volumes.map(({ id, name, path, workload }) => {
+  return volumes.map(({ id, name, path, workload }) => {
     const workloadId = workloadOfVolume(name);
     const owner = workloadId === undefined
       ? declared.get(id) ?? ownerByName(setAsideFrom(name) ?? name)
       : nameOfWorkload(sources, workloadId) ?? usageName(workloadId, { name: workload });
     return { id, name: owner, path };
-  });
-  await meter.countVolumes(counted, async (due) => {
-    const sizes = await readableSizes(due.flatMap(({ path }) => path ?? []), sources);
-    return due.map(({ path }) => path === undefined ? undefined : sizes.get(path));
   });
 }
 

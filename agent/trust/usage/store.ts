@@ -81,6 +81,14 @@ export class UsageStore {
     return this.#files.get(dayKey(day))?.day;
   }
 
+  /** Returns `writtenMs` for the next version of a node's days. It grows even if the clock is set back. */
+  nextVersion(nodeId: string, nowMs: number): number {
+    return Math.max(
+      nowMs,
+      ...this.days().filter((day) => day.nodeId === nodeId).map((day) => day.writtenMs + 1),
+    );
+  }
+
   /** Stores the records of a day in place of the earlier ones. Resolves when they are on disk. */
   async write(day: UsageDay, { identity, records }: DayContent): Promise<void> {
     const index = JSON.stringify({
