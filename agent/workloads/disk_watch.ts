@@ -30,7 +30,7 @@ export const [DISK_POLL_MS, FAST_POLL_MS] = [1_000, 100];
 const MAX_WRITE_PER_POLL: DiskAmount = { bytes: 2 * 2 ** 30, inodes: 100_000 };
 /**
  * Interval between routine measurements of a workload's disk usage, in milliseconds: for a workload with a
- * disk limit, and for one without.
+ * disk limit, and for one without. The interval of the latter starts as short, and doubles with each measurement.
  */
 export const [LIMITED_INTERVAL_MS, IDLE_INTERVAL_MS] = [60_000, 3_600_000];
 /**
@@ -240,10 +240,7 @@ export class DiskWatch implements AsyncDisposable {
     const activity = new Map<string, boolean>();
     for (const { id, phase, version, record } of this.#context.workloads.values()) {
       if (phase === "stopping") continue;
-      // On the first poll after the agent's start, record each workload's change counter (`version`). This
-      // keeps workloads that had already exited from counting as changed, so their disk usage is not measured
-      // unless they run again.
-      const measured = this.#measured.getOrInsert(id, this.#watched === undefined ? { version } : {});
+      const measured = this.#measured.getOrInsert(id, {});
       activity.set(
         id,
         record.outcome === undefined || measured.pending !== undefined || measured.version !== version,
@@ -295,7 +292,8 @@ export class DiskWatch implements AsyncDisposable {
       return elapsedMs >= Math.max(DISK_POLL_MS, FAST_FACTOR * last.tookMs);
     }
     if (!this.#hasStarted || workload.phase !== "running" && version === workload.version) return false;
-    const intervalMs = limit === undefined ? IDLE_INTERVAL_MS : LIMITED_INTERVAL_MS;
+    const ageMs = this.#context.options.nowMs() - workload.record.startedAtMs;
+    const intervalMs = Math.max(LIMITED_INTERVAL_MS, limit ? 0 : Math.min(ageMs / 2, IDLE_INTERVAL_MS));
     return elapsedMs >=
       Math.max(intervalMs, SLOW_FACTOR * last.tookMs * (last.tookMs >= LONG_MS ? longCount : 1));
   }

@@ -8,6 +8,7 @@ import { volumeSizes } from "../../../runtime/volumes/file_tools.ts";
 import { ownerByName, setAsideFrom } from "../../../runtime/volumes/names.ts";
 import { workloadOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { ListedVolume } from "../../workloads/volume_provider.ts";
 import { specObject } from "../proof/recorder.ts";
 import type { Meter } from "./meter.ts";
 import { usageName } from "./proof_cursor.ts";
@@ -20,7 +21,7 @@ export interface UsageSources {
 }
 
 /** Returns the name for which a workload's usage is counted; undefined if the workload is not on this node. */
-export function nameOfWorkload({ manager }: UsageSources, id: string): string | undefined {
+export function nameOfWorkload({ manager }: Pick<UsageSources, "manager">, id: string): string | undefined {
   const workload = manager.find(id);
   return workload && usageName(id, specObject(workload.spec));
 }
@@ -43,11 +44,26 @@ export async function presentNames(sources: UsageSources): Promise<string[]> {
   return [...workloads, ...(await namedVolumes(sources)).map(({ name }) => name)];
 }
 
+/** Returns the volumes whose primary is this node, each with the application or single workload that it belongs to. */
+export async function ownedVolumes(
+  sources: Pick<UsageSources, "manager" | "apps">,
+): Promise<(ListedVolume & { owner: string })[]> {
+}
+
 /** Counts the volumes whose primary is this node, whether or not a workload uses them. */
 export async function measureVolumes(
   meter: Meter,
   sources: UsageSources & { signal: AbortSignal },
 ): Promise<void> {
+  await meter.countVolumes(await namedVolumes(sources), async (due) => {
+    const sizes = await readableSizes(due.flatMap(({ path }) => path ?? []), sources);
+    return due.map(({ path }) => path === undefined ? undefined : sizes.get(path));
+  });
+}
+
+/** Returns the volumes whose primary is this node, each with the name for which it is counted. */
+async function namedVolumes(sources: UsageSources): Promise<{ id: string; name: string; path?: string }[]> {
+  const counted = (await ownedVolumes(sources)).map(({ id, owner, path }) => ({ id, name: owner, path }));
   await meter.countVolumes(await namedVolumes(sources), async (due) => {
     const sizes = await readableSizes(due.flatMap(({ path }) => path ?? []), sources);
     return due.map(({ path }) => path === undefined ? undefined : sizes.get(path));
