@@ -50,7 +50,7 @@ export async function openAudit({ config, stack, log }: NodeContext): Promise<Au
 
 /** Opens the API tokens, and the service that reads the audit logs of all nodes. */
 export function openAccess(
-  { config: { nodeName }, stack }: NodeContext,
+  { config: { nodeName }, stack, log }: NodeContext,
   { cluster, scheduling, audit }: {
     cluster: ClusterSubsystem;
     scheduling: SchedulingSubsystem;
@@ -60,7 +60,7 @@ export function openAccess(
   const { core, view, network } = cluster;
   stack.add(serveAudit({ nodeName, audit, core, view, network }));
   const apis = () => stack.features.flatMap(({ clientApis = [] }) => clientApis);
-  return stack.add(openTokens({ cluster, limits: scheduling.placement.limits, apis }));
+  return stack.add(openTokens({ cluster, limits: scheduling.placement.limits, apis, log }));
 }
 
 /** Starts serving calls from other nodes. All features must have been opened before. */

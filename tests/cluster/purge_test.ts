@@ -238,6 +238,7 @@ Deno.test("the purge of a scope treats each kind of record as its row says", asy
   );
   const token = { name: "zoo", role: "read", scope: "zoo,zoo-*" } as const;
   await records.put("api-token/1", toBinary(TokenRecordSchema, create(TokenRecordSchema, { token })));
+  await run("token update --scope zoo,zoo-* --replicas 9");
   await records.put("denied/lost", none);
   for (const kind of ["app-hostnames", "app-images", "app-folders", "app-home"] as const) {
     await records.put(`${kind}/zoo`, none);

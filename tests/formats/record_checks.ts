@@ -5,6 +5,7 @@ import { ApiKey } from "../../agent/api/tls/own_certificate.ts";
 import { ApiTokens } from "../../agent/api/tokens/mod.ts";
 import { LEFT_PREFIX, PROXY_PREFIX } from "../../agent/cluster/records/core/record.ts";
 import type { RecordStore } from "../../agent/cluster/records/records.ts";
+import { storedScopes } from "../../agent/cluster/secrets/scope_records.ts";
 import { RegistryLogins } from "../../agent/cluster/secrets/registry_logins.ts";
 import { RequestRecords, type RequestRecordsOptions } from "../../agent/cluster/state/request_records.ts";
 import { SubnetRecords } from "../../agent/cluster/subnets/subnet_records.ts";
@@ -118,6 +119,8 @@ export const RECORD_CHECKS: Record<string, (records: RecordStore) => void | Prom
   "registry"(records) {
     has(new RegistryLogins(records).find("registry.example.com"), { username: "deploy", password: "sample" });
   },
+  "scope": (records) =>
+    has(storedScopes(records), [{ scope: "shop", isContained: true, hasDiskShare: true }]),
   "api-token": (records) =>
     has(new ApiTokens(records).list(), [{ name: "pipeline", role: "operate", scope: "shop" }]),
   async "certificate/api-key"(records) {

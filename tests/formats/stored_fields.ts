@@ -18,7 +18,7 @@ import { RecordFileEntrySchema } from "../../proto/gen/hypercore/v1/record_pb.ts
 import { RegisterValueSchema } from "../../proto/gen/hypercore/v1/register_pb.ts";
 import { RegistryCredentialsSchema } from "../../proto/gen/hypercore/v1/secret_pb.ts";
 import { SettingRecordSchema } from "../../proto/gen/hypercore/v1/settings_pb.ts";
-import { TokenRecordSchema } from "../../proto/gen/hypercore/v1/token_pb.ts";
+import { ScopeRulesSchema, TokenRecordSchema } from "../../proto/gen/hypercore/v1/token_pb.ts";
 import { TunnelRecordSchema } from "../../proto/gen/hypercore/v1/tunnel_pb.ts";
 
 /** The messages in records, catalogs and offsite snapshots. Registers, and the requests in labels, are among their parts. */
@@ -58,6 +58,7 @@ const STORED: readonly DescMessage[] = [
   RegistryCredentialsSchema,
   RequestRecordSchema,
   SettingRecordSchema,
+  ScopeRulesSchema,
   TokenRecordSchema,
   TroubleSchema,
   TunnelRecordSchema,

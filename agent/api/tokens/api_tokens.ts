@@ -1,15 +1,26 @@
 import { randomBytes, timingSafeEqual } from "node:crypto";
-import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { create, equals, fromBinary, toBinary } from "@bufbuild/protobuf";
 import {
   type ApiToken,
   ApiTokenSchema,
+  type ScopeRules,
+  ScopeRulesSchema,
+  type TokenLimits,
   type TokenRecord,
   TokenRecordSchema,
   type UpdateTokenRequest,
 } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { sha256 } from "../../../runtime/lib/digests.ts";
-import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
+import { membersBelow, requireUpgraded, SCOPE_RULES_LEVEL } from "../../cluster/core/upgrades.ts";
 import { NO_VERSION, type RecordStore } from "../../cluster/records/records.ts";
+import {
+  MAX_SCOPES,
+  rulesOfScope,
+  scopeRecordKey,
+  storedScopes,
+} from "../../cluster/secrets/scope_records.ts";
 import {
   isExpired,
   MAX_API_TOKENS,
@@ -20,10 +31,10 @@ import { UnfinishedPurges } from "../../operations/purge/unfinished_purges.ts";
 import { isRole, type Principal } from "../../rpc/principal.ts";
 import { scopeKey, scopesOverlap } from "../../spec/scope_names.ts";
 import type { RecordKey } from "../../cluster/records/core/kinds.ts";
+import { changedRules, newRestriction, type RuleChange } from "./scope_rules.ts";
 import {
   checkNewToken,
   checkOverlap,
-  type Limits,
   parseRights,
   RESERVED,
   type Rights,
@@ -33,9 +44,11 @@ import { formatToken, parseToken } from "./token_text.ts";
 
 const SECRET_BYTES = 32;
 
-type TokenRecords = Pick<RecordStore, "table" | "get" | "list" | "read" | "put" | "remove" | "listen">;
+type Members = Pick<ClusterCore, "nodes" | "isMember" | "hasMajority">;
 
-export interface NewToken extends Rights {
+const ALONE: Members = { nodes: () => [], isMember: () => false, hasMajority: true };
+
+export interface NewToken extends Rights, RuleChange {
   name: string;
   role: string;
   /**
@@ -55,17 +68,16 @@ export interface NewToken extends Rights {
   pin: string;
 }
 
-/** API tokens of the cluster. A token's record contains only a hash of the secret. */
+/** API tokens of the cluster, and the rules of their scopes. A token's record contains only a hash of the secret. */
 export class ApiTokens {
-  readonly #records: TokenRecords;
+  readonly #records: RecordStore;
   readonly #nowMs: () => number;
+  readonly #core: Members;
 
-  constructor(
-    records: TokenRecords,
-    nowMs = Date.now,
-  ) {
+  constructor(records: RecordStore, nowMs: () => number = Date.now, core: Members = ALONE) {
     this.#records = records;
     this.#nowMs = nowMs;
+    this.#core = core;
   }
 
   /** Returns the principal that a token authenticates; undefined if the token is unknown, removed or expired. */
@@ -107,8 +119,9 @@ export class ApiTokens {
    */
   async create(options: NewToken): Promise<string> {
     const { name, role, scope, ttlMs, createdBy, pin } = options;
-    validated("create", name, () => checkNewToken(options));
-    const rights = validated("create", name, () => parseRights(options));
+    const action = `create token "${name.slice(0, 64)}"`;
+    validated(action, () => checkNewToken(options));
+    const rights = validated(action, () => parseRights(options));
     const before = this.#read(name)?.token;
     const isTaken = before !== undefined && !isExpired(before, this.#nowMs());
     if (isTaken) throw cannot(`create token "${name}"`, "already-exists", "it exists already");
@@ -117,7 +130,7 @@ export class ApiTokens {
       throw cannot(`create token "${name}"`, "exhausted", reason);
     }
     if (scope !== "" && !options.allowsOverlap) {
-      validated("create", name, () => checkOverlap(scope, this.#valid()));
+      validated(action, () => checkOverlap(scope, this.#valid()));
       const purged = new UnfinishedPurges(this.#records).list().find((each) => scopesOverlap(each, scope));
       if (purged !== undefined) {
         const reason =
@@ -126,6 +139,7 @@ export class ApiTokens {
         throw cannot(`create token "${name}"`, "precondition", reason);
       }
     }
+    await this.#changeRules(scope, changeAtCreation(options, this.rulesOf(scope)), action);
     const secret = randomBytes(SECRET_BYTES).toString("base64url");
     const nowMs = this.#nowMs();
     const token = create(ApiTokenSchema, {
@@ -133,6 +147,7 @@ export class ApiTokens {
       role,
       scope,
       ...rights,
+      limits: this.#copiedLimits(scope),
       createdBy,
       createdAtMs: BigInt(nowMs),
       expiresAtMs: BigInt(ttlMs === 0 ? 0 : nowMs + ttlMs),
@@ -141,57 +156,147 @@ export class ApiTokens {
     return formatToken({ name, secret, pin });
   }
 
-  /** Changes the rights that the request sets, and keeps the secret. Throws `not-found` or `invalid`. */
-  async update({ name, domains, ports, images, managesData, limits }: UpdateTokenRequest): Promise<ApiToken> {
-    const record = this.#read(name);
-    const before = record?.token;
+  /** Changes the rights and rules that the request sets, and keeps the secret. Throws `not-found` or `invalid`. */
+  async update(request: UpdateTokenRequest): Promise<{ token?: ApiToken; rules?: ScopeRules }> {
+    const { name, scope, domains, ports, images, managesData } = request;
+    const change = { ...request, privateRanges: request.privateRanges?.values };
+    const changesRights = (domains ?? ports ?? images ?? managesData) !== undefined;
+    if (scope !== "") {
+      const action = `update the scope "${scope.slice(0, 64)}"`;
+      if (name !== "" || changesRights) {
+        throw cannot(
+          action,
+          "invalid",
+          "domains, ports, images and --data belong to a token, so name either a token or a scope",
+        );
+      }
+      if (this.rulesOf(scope) === undefined) {
+        throw cannot(action, "not-found", 'it does not exist; "hypercore token list" shows the scopes');
+      }
+      await this.#changeRules(scope, change, action);
+      return { rules: this.rulesOf(scope) };
+    }
+    const before = this.#read(name)?.token;
     if (before === undefined || isExpired(before, this.#nowMs())) {
       const isStored = this.#records.table.get(TOKEN_PREFIX + name)?.value !== undefined;
       const reason = before ? "it has expired" : isStored ? "it is quarantined" : "it does not exist";
       throw cannot(`update token "${name.slice(0, 64)}"`, "not-found", reason);
     }
-    const rights = validated("update", name, () =>
+    const rights = validated(`update token "${name}"`, () =>
       parseRights({
         ...before,
         domains: domains?.values ?? before.domains,
         ports: ports?.values ?? before.ports,
         images: images?.values ?? before.images,
         managesData: managesData ?? before.managesData,
-        limits: {
-          cpus: limits?.cpus ?? before.limits?.cpus,
-          memoryBytes: limits?.memoryBytes ?? before.limits?.memoryBytes,
-          replicas: limits?.replicas ?? before.limits?.replicas,
-        },
       }));
-    const token = { ...before, ...rights, name };
-    await this.#write(token, storedHash(record!));
-    return token;
+    await this.#changeRules(before.scope, change, `update token "${name}"`);
+    // The change of the rules may have rewritten the token.
+    const current = this.#read(name);
+    if (changesRights && current?.token) {
+      await this.#write({ ...current.token, ...rights, name }, storedHash(current));
+    }
+    return { token: this.find(name), rules: this.rulesOf(before.scope) };
   }
 
   /** Returns all tokens without their secrets, ordered by name. */
   list(): ApiToken[] {
-    return storedTokens(this.#records);
+    return storedTokens(this.#records).map(this.#withLimits);
   }
 
   find(name: string): ApiToken | undefined {
-    return RESERVED.includes(name) ? undefined : this.#read(name)?.token;
+    const token = RESERVED.includes(name) ? undefined : this.#read(name)?.token;
+    return token && this.#withLimits(token);
   }
 
-  /** Returns the lowest limits of the valid tokens that have this scope. */
-  limitsOf(scope: string): Limits {
-    const same = this.#valid().filter((each) => each.limits && scopeKey(each.scope) === scopeKey(scope));
-    const lowest = <Key extends keyof Limits>(key: Key): Limits[Key] =>
-      same.map(({ limits }) => limits![key]).filter(Boolean).sort((a, b) => Number(a) - Number(b)).at(0);
-    return { cpus: lowest("cpus"), memoryBytes: lowest("memoryBytes"), replicas: lowest("replicas") };
+  rulesOf(scope: string): ScopeRules | undefined {
+    return rulesOfScope(this.#records, scope, this.#nowMs());
   }
 
-  /** Removes a token, even if it is quarantined. Throws `not-found`. */
+  /** Returns the scopes whose rules are not all in their record, because release 0.6.0 wrote their tokens. */
+  unrecordedScopes(): ScopeRules[] {
+    return storedScopes(this.#records, this.#nowMs()).filter((rules) => !this.#isRecorded(rules));
+  }
+
+  async recordRules(rules: ScopeRules): Promise<void> {
+    if (this.#isRecorded(rules)) return;
+    await this.#records.put(scopeRecordKey(rules.scope), toBinary(ScopeRulesSchema, rules));
+  }
+
+  /** Removes a token, even if it is quarantined. Its scope keeps its rules. Throws `not-found`. */
   async remove(name: string): Promise<void> {
     if (!TOKEN_NAME.test(name) || this.#records.table.get(TOKEN_PREFIX + name)?.value === undefined) {
       throw cannot(`remove token "${name.slice(0, 64)}"`, "not-found", "it does not exist");
     }
+    const rules = this.rulesOf(this.find(name)?.scope ?? "");
+    try {
+      if (rules !== undefined) await this.recordRules(rules);
+    } catch (error) {
+      // A leaked token must be removable even if the records are full.
+      if (!(error instanceof RuntimeError && error.code === "exhausted")) throw error;
+    }
     await this.#records.remove(TOKEN_PREFIX + name);
   }
+
+  /** Validates and stores a change of a scope's rules. A scope that does not exist yet gets the defaults. */
+  async #changeRules(scope: string, change: RuleChange, action: string): Promise<void> {
+    const before = this.rulesOf(scope);
+    // A default that began only with the last node's upgrade would cut off running workloads without warning.
+    const hasDefaults = scope !== "" && this.#isUpgraded();
+    const base = before ??
+      create(ScopeRulesSchema, {
+        scope: scopeKey(scope),
+        isContained: hasDefaults,
+        hasDiskShare: hasDefaults,
+      });
+    const feature = newRestriction(change);
+    if (feature !== undefined) requireUpgraded(this.#core, { action, feature, level: SCOPE_RULES_LEVEL });
+    const rules = validated(action, () => changedRules(base, change));
+    const isChanged = !equals(ScopeRulesSchema, rules, base);
+    if (scope === "") {
+      if (isChanged) {
+        throw cannot(action, "invalid", "only a token with a scope is limited, contained or suspended");
+      }
+      return;
+    }
+    if (before === undefined && storedScopes(this.#records).length >= MAX_SCOPES) {
+      const remedy = 'delete unused ones with "hypercore remove --purge --scope"';
+      throw cannot(action, "exhausted", `the limit of ${MAX_SCOPES} scopes is reached; ${remedy}`);
+    }
+    if (before !== undefined && !isChanged) return;
+    if (before !== undefined && !this.#core.hasMajority) {
+      const reason =
+        "this node reaches no majority of the cluster, and could undo a change of the scope's rules; use another node";
+      throw cannot(action, "unavailable", reason);
+    }
+    await this.recordRules(rules);
+    const limits = this.#isUpgraded() ? undefined : rules.limits;
+    for (const token of storedTokens(this.#records)) {
+      if ((token.limits ?? limits) === undefined || scopeKey(token.scope) !== rules.scope) continue;
+      const record = this.#read(token.name);
+      if (record !== undefined) await this.#write({ ...token, limits }, storedHash(record));
+    }
+  }
+
+  #isRecorded(rules: ScopeRules): boolean {
+    const record = this.#records.get(scopeRecordKey(rules.scope));
+    const stored = record && this.#records.read(record, (value) => fromBinary(ScopeRulesSchema, value));
+    return stored !== undefined && equals(ScopeRulesSchema, stored, rules);
+  }
+
+  #isUpgraded(): boolean {
+    return membersBelow(this.#core, SCOPE_RULES_LEVEL).length === 0;
+  }
+
+  /** Returns the limits that a token's record must have for the members that ignore the scope's record. */
+  #copiedLimits(scope: string): TokenLimits | undefined {
+    return this.#isUpgraded() ? undefined : this.rulesOf(scope)?.limits;
+  }
+
+  readonly #withLimits = (token: ApiToken): ApiToken => ({
+    ...token,
+    limits: this.rulesOf(token.scope)?.limits,
+  });
 
   #read(name: string): TokenRecord | undefined {
     const value = this.#records.get(TOKEN_PREFIX + name)?.value;
@@ -207,11 +312,23 @@ export class ApiTokens {
   }
 
   #valid(): ApiToken[] {
-    return this.list().filter((token) => !isExpired(token, this.#nowMs()));
+    return storedTokens(this.#records).filter((token) => !isExpired(token, this.#nowMs()));
   }
 }
 
 const HASH_BYTES = 32;
+
+/** Returns the change that a new token makes. Its zeros and empty values lift no rule of an existing scope. */
+function changeAtCreation(options: NewToken, before: ScopeRules | undefined): RuleChange {
+  if (before === undefined) return options;
+  const { limits = {}, privateRanges, policy } = options;
+  return {
+    ...options,
+    limits: Object.fromEntries(Object.entries(limits).filter(([, limit]) => limit !== 0 && limit !== 0n)),
+    privateRanges: privateRanges?.length ? privateRanges : undefined,
+    policy: policy || undefined,
+  };
+}
 
 /** Returns the hash of a token's secret, from whichever field has it. */
 function storedHash({ secretHash, limitedSecretHash }: TokenRecord): Uint8Array {
@@ -219,10 +336,10 @@ function storedHash({ secretHash, limitedSecretHash }: TokenRecord): Uint8Array 
 }
 
 /** Runs a validation, and converts its error to `invalid`. */
-function validated<T>(action: string, name: string, validate: () => T): T {
+function validated<T>(action: string, validate: () => T): T {
   try {
     return validate();
   } catch (cause) {
-    throw cannot(`${action} token "${name.slice(0, 64)}"`, "invalid", reasonOf(cause), { cause });
+    throw cannot(action, "invalid", reasonOf(cause), { cause });
   }
 }

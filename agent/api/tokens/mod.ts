@@ -6,22 +6,27 @@
 
 import { fromBinary } from "@bufbuild/protobuf";
 import {
+  ScopeRulesSchema,
   ShowTokenRequestSchema,
   TokenRecordSchema,
   TokenService,
 } from "../../../proto/gen/hypercore/v1/token_pb.ts";
+import { type Log, onFailure } from "../../../runtime/lib/log.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { changes, clientApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { rules } from "../../rpc/scope.ts";
 import { ApiKey } from "../tls/own_certificate.ts";
 import { ApiTokens } from "./api_tokens.ts";
-import { tokenService, type TokenServiceOptions } from "./service.ts";
+import { recordScopes, tokenService, type TokenServiceOptions } from "./service.ts";
 
 export { ApiTokens };
 
 /** The fields of a request that set a token's rights, for the audit log. */
-const RIGHTS = ["domains", "ports", "images", "managesData", "limits"];
+const RIGHTS = ["domains", "ports", "images", "managesData", "limits", "isContained", "privateRanges"];
+/** How often to look for scopes without a record, in milliseconds. */
+const RECORD_SCOPES_MS = 30_000;
 
 /** The cluster's API tokens, and the TLS key whose hash the tokens contain as a pin. */
 export interface Tokens extends Feature {
@@ -30,13 +35,24 @@ export interface Tokens extends Feature {
 }
 
 /** Opens the store of API tokens and the `TokenService`. */
-export function openTokens(options: Pick<TokenServiceOptions, "cluster" | "limits" | "apis">): Tokens {
-  const { records } = options.cluster;
-  const tokens = new ApiTokens(records);
+export function openTokens(
+  options: Pick<TokenServiceOptions, "cluster" | "limits" | "apis"> & { log: Log },
+): Tokens {
+  const { cluster, cluster: { records, core, signal }, log } = options;
+  const tokens = new ApiTokens(records, Date.now, core);
   const key = new ApiKey(records);
   return {
     tokens,
     key,
+    start() {
+      const onError = onFailure(log).warn("cannot store the rules of a scope");
+      repeat(() => recordScopes({ tokens, cluster }), {
+        everyMs: RECORD_SCOPES_MS,
+        startsNow: true,
+        onError,
+        signal,
+      });
+    },
     clientApis: [clientApi(TokenService, {
       methods: tokenService({ ...options, tokens, key }),
       access: {
@@ -45,7 +61,7 @@ export function openTokens(options: Pick<TokenServiceOptions, "cluster" | "limit
           isOverridable: true,
           stores: "create the token",
         },
-        update: changes("admin", "name", ...RIGHTS),
+        update: changes("admin", "name", "scope", ...RIGHTS),
         show: { role: "read", scope: "any" },
         list: { role: "admin" },
         remove: { ...changes("admin", "name"), isOverridable: true },
@@ -61,6 +77,7 @@ export function openTokens(options: Pick<TokenServiceOptions, "cluster" | "limit
         const detail = `role ${role}${scope && `, scope ${scope}`}, created by ${createdBy}`;
         return { detail, remedy: `${commandLine`hypercore token remove ${name}`}, and token create` };
       },
+      "scope": ({ value }) => ({ detail: `rules of the scope ${fromBinary(ScopeRulesSchema, value).scope}` }),
       "certificate/api-key": () => ({ remedy: "hypercore token replace-key" }),
     },
   };

@@ -1,6 +1,4 @@
 import assert from "node:assert/strict";
-import { create, fromBinary } from "@bufbuild/protobuf";
-import { TokenRecordSchema, UpdateTokenRequestSchema } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { MAX_API_TOKENS } from "../../cluster/secrets/token_records.ts";
 import { MAX_GRANTS } from "../scope.ts";
@@ -100,13 +98,18 @@ Deno.test("invalid tokens are refused with the reason", async () => {
       [{ limits: { cpus: NaN } }, /CPU limit must be from 0.001/],
       [{ limits: { cpus: 0.0001 } }, /CPU limit must be from 0.001/],
       [{ limits: { memoryBytes: 512n } }, /is 512 bytes, but a workload needs 4 MiB/],
+      [{ limits: { diskBytes: 20n } }, /disk limit is 20 bytes; give at least 1 MiB/],
+      [{ scope: "", isContained: true }, /only a token with a scope is limited, contained/],
+      [{ privateRanges: ["10.0.5.1/24"] }, /private range "10.0.5.1.24": it has host bits/],
+      [{ privateRanges: ["10.0.5.0/24"], isContained: false }, /add --contained/],
+      [{ privateRanges: Array(MAX_GRANTS + 1).fill("10.0.0.1") }, /more than 64 private ranges/],
       [{ scope: "", managesData: true }, /for a token with a scope and the role operate/],
       [{ ports: Array(MAX_GRANTS + 1).fill("1") }, /more than 64 ports/],
     ] satisfies [Partial<NewToken>, RegExp][]
   ) {
     await assert.rejects(tokens.create({ ...ANN, ...change }), reason);
   }
-  assert.deepEqual(tokens.list(), []);
+  assert.deepEqual(records.list(""), []);
 });
 
 Deno.test("a token that is stored under another name than its own is refused", async () => {
@@ -140,17 +143,5 @@ Deno.test("a scope may equal that of another token, and overlap it only if confi
     await tokens.create({ ...bob, allowsOverlap: isRejected });
     nowMs += ANN.ttlMs;
     await tokens.create(bob);
-  }
-});
-
-Deno.test("a token with limits lacks the hash that a node of 0.5.0 accepts", async () => {
-  await using records = await memoryStore();
-  const tokens = new ApiTokens(records);
-  const text = await tokens.create({ ...ANN, ttlMs: 0 });
-  for (const [replicas, hashBytes] of [[2, 0], [0, 32]]) {
-    await tokens.update(create(UpdateTokenRequestSchema, { name: "ann", limits: { replicas } }));
-    const { secretHash } = fromBinary(TokenRecordSchema, records.get("api-token/ann")!.value!);
-    assert.equal(secretHash.length, hashBytes);
-    assert.equal(tokens.principalOf(text)?.name, "ann");
   }
 });

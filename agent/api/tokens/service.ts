@@ -2,7 +2,10 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import { SettingsPeerService } from "../../../proto/gen/hypercore/v1/settings_pb.ts";
 import type { TokenService } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
+import { membersBelow, SCOPE_RULES_LEVEL } from "../../cluster/core/upgrades.ts";
+import type { RecordVersion } from "../../cluster/records/core/record.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
+import { SCOPE_PREFIX, storedScopes } from "../../cluster/secrets/scope_records.ts";
 import { TOKEN_PREFIX } from "../../cluster/secrets/token_records.ts";
 import { EXPIRY_WAIT_MS, takeWithin } from "../../cluster/state/locks.ts";
 import type { ClientApi } from "../../rpc/access.ts";
@@ -16,6 +19,8 @@ import type { ApiTokens } from "./api_tokens.ts";
 
 /** How long another node has to fetch a changed token, in milliseconds. */
 const DELIVERY_MS = 5_000;
+/** Number of scopes that get their record before a client can change a token again. */
+const SCOPES_PER_LOCK = 32;
 
 export interface TokenServiceOptions {
   tokens: ApiTokens;
@@ -32,22 +37,25 @@ export function tokenService(
 ): ServiceImpl<typeof TokenService> {
   return {
     async create(request, context) {
-      const { name } = request;
+      const { name, scope } = request;
       const createdBy = clientName(context) ?? "";
       const given = { ...request, ttlMs: Number(request.ttlMs), createdBy, pin: await key.pin() };
-      const [token, unconfirmedNodes] = await changeEverywhere(name, cluster, () => tokens.create(given));
-      return { token, unconfirmedNodes };
+      const [created, unconfirmedNodes] = await changeEverywhere(name, cluster, async () => {
+        const isNewScope = scope !== "" && tokens.rulesOf(scope) === undefined;
+        return { token: await tokens.create(given), rules: tokens.rulesOf(scope), isNewScope };
+      });
+      return { ...created, unconfirmedNodes };
     },
     async update(request) {
-      const { name } = request;
-      const action = `update token "${name.slice(0, 64)}"`;
+      const name = request.name || request.scope;
+      const action = `update ${request.name ? "token" : "the scope"} "${name.slice(0, 64)}"`;
       if (!cluster.core.hasMajority) {
         const reason = "this node reaches no majority of the cluster, and could bring back a token that " +
           "the others have removed; use another node, or remove the token and create a new one";
         throw cannot(action, "unavailable", reason);
       }
-      const [token, unconfirmedNodes] = await changeEverywhere(name, cluster, () => tokens.update(request));
-      return { token, unconfirmedNodes };
+      const [updated, unconfirmedNodes] = await changeEverywhere(name, cluster, () => tokens.update(request));
+      return { ...updated, unconfirmedNodes };
     },
     show(_request, context) {
       const principal = principalOf(context)!;
@@ -59,9 +67,10 @@ export function tokenService(
       if (scope === undefined) return { token, methods };
       const { milliCpus, memoryBytes, replicas } = limits.used(scope);
       const used = { cpus: milliCpus / 1000, memoryBytes: BigInt(memoryBytes), replicas };
-      return { token, used, limits: tokens.limitsOf(scope), methods };
+      const rules = tokens.rulesOf(scope);
+      return { token, used, limits: rules?.limits ?? {}, rules, methods };
     },
-    list: () => ({ tokens: tokens.list() }),
+    list: () => ({ tokens: tokens.list(), scopes: storedScopes(cluster.records) }),
     async remove({ name }) {
       const [, unconfirmedNodes] = await changeEverywhere(name, cluster, () => tokens.remove(name));
       return { unconfirmedNodes };
@@ -71,6 +80,27 @@ export function tokenService(
       return { pin: await key.pin() };
     },
   };
+}
+
+/**
+ * Gives the scopes of release 0.6.0 their records. That waits for the last member's upgrade, because until then
+ * 0.6.0 can still raise the limits in a token.
+ */
+export async function recordScopes(
+  { tokens, cluster }: Pick<TokenServiceOptions, "tokens" | "cluster">,
+): Promise<void> {
+  const { core } = cluster;
+  if (!core.hasMajority || membersBelow(core, SCOPE_RULES_LEVEL).length > 0) return;
+  while (tokens.unrecordedScopes().length > 0) {
+    await changeEverywhere(
+      "all scopes",
+      cluster,
+      () =>
+        Promise.all(
+          tokens.unrecordedScopes().slice(0, SCOPES_PER_LOCK).map((rules) => tokens.recordRules(rules)),
+        ),
+    );
+  }
 }
 
 /**
@@ -90,22 +120,28 @@ async function changeEverywhere<T>(
     const reason = `the token "${lock.holder}" is being changed at the same time; try again`;
     throw cannot(`change token "${name.slice(0, 64)}"`, "unavailable", reason);
   }
-  let writer: string | undefined;
+  const written = new Map<string, RecordVersion>();
   try {
     await (lock.changedOn ? recordSync.catchUpAll(lock.changedOn) : recordSync.catchUpIfBehind());
+    using listeners = new DisposableStack();
+    for (const prefix of [SCOPE_PREFIX, TOKEN_PREFIX]) {
+      listeners.defer(records.listen(prefix, ({ key, version }) => {
+        if (version.writer === records.writers.selfId) written.set(key, version);
+      }));
+    }
     const result = await change();
-    const key = TOKEN_PREFIX + name;
-    const { version } = records.table.get(key)!;
-    writer = version.writer;
     const missing = await askNodes(core, {
       isWanted: ({ isSelf }) => !isSelf,
-      ask: async ({ id }) =>
-        void await network.client(SettingsPeerService, id)
-          .apply({ key, counter: BigInt(version.counter), writer }, { signal, timeoutMs: DELIVERY_MS }),
+      ask: async ({ id }) => {
+        for (const [key, { counter, writer }] of written) {
+          await network.client(SettingsPeerService, id)
+            .apply({ key, counter: BigInt(counter), writer }, { signal, timeoutMs: DELIVERY_MS });
+        }
+      },
       signal,
     });
     return [result, Object.keys(missing).sort()];
   } finally {
-    await lock.release(writer);
+    await lock.release(written.size > 0 ? records.writers.selfId : undefined);
   }
 }

@@ -1,13 +1,7 @@
 /** Validates the properties of API tokens. The functions throw an Error with the reason. */
 
-import { create } from "@bufbuild/protobuf";
-import {
-  type ApiToken,
-  type TokenLimits,
-  TokenLimitsSchema,
-} from "../../../proto/gen/hypercore/v1/token_pb.ts";
+import type { ApiToken } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { type Grants, isRole } from "../../rpc/principal.ts";
-import { MIN_MEMORY_MIB } from "../../spec/limits.ts";
 import { scopeKey, scopesOverlap } from "../../spec/scope_names.ts";
 import { isScope, parseGrants } from "../scope.ts";
 
@@ -16,16 +10,11 @@ export const TOKEN_NAME = /^[A-Za-z0-9][A-Za-z0-9._@-]{0,63}$/;
 export const RESERVED = ["local", "anyone"];
 /** Maximum lifetime of a token, in milliseconds. */
 export const MAX_TOKEN_TTL_MS = 10 * 365 * 86_400_000;
-/** Maximum CPU limit of a scope, in vCPUs. */
-const MAX_SCOPE_CPUS = 1_000_000;
-
-export type Limits = Pick<TokenLimits, "cpus" | "memoryBytes" | "replicas">;
 
 /** The properties of a token that an update can change. */
 export interface Rights extends Partial<Grants> {
   /** Whether the token may use the secrets, backups and volume exports in its scope. */
   managesData?: boolean;
-  limits?: Limits;
 }
 
 export function checkNewToken(
@@ -51,20 +40,13 @@ export function parseRights(
   { scope, role, managesData = false, ...given }: Rights & Pick<ApiToken, "scope" | "role">,
 ): Pick<ApiToken, keyof Rights> {
   const grants = parseGrants(given);
-  const limits = parseLimits(given.limits ?? {});
-  if (scope === "" && (Object.values(grants).flat().length > 0 || limits !== undefined)) {
-    throw new Error(
-      "only a token with a scope is limited to domains, ports, images, CPU, memory and replicas",
-    );
+  if (scope === "" && Object.values(grants).flat().length > 0) {
+    throw new Error("only a token with a scope is limited to domains, ports and images");
   }
   if (managesData && (scope === "" || role !== "operate")) {
     throw new Error("--data (manages_data) is for a token with a scope and the role operate");
   }
-  return { ...grants, managesData, limits };
-}
-
-function hasLimits({ cpus, memoryBytes, replicas }: Limits = {}): boolean {
-  return Boolean(cpus || memoryBytes || replicas);
+  return { ...grants, managesData };
 }
 
 /** Rejects a scope that shares names with that of another token, unless both scopes are equal. */
@@ -77,21 +59,4 @@ export function checkOverlap(scope: string, others: readonly ApiToken[]): void {
     `the scope "${scope}" overlaps the scope "${other.scope}" of the token "${other.name}", so both could ` +
       "use the same workloads; choose another scope, or confirm with --allow-overlap (allows_overlap)",
   );
-}
-
-/** Returns limits without the fields that are zero; undefined if none is left. */
-function parseLimits(limits: Limits): TokenLimits | undefined {
-  const { cpus = 0, memoryBytes, replicas } = limits;
-  if (cpus !== 0 && !(cpus >= 0.001 && cpus <= MAX_SCOPE_CPUS)) {
-    throw new Error(`its CPU limit must be from 0.001 to ${MAX_SCOPE_CPUS} vCPUs`);
-  }
-  if (memoryBytes && memoryBytes < MIN_MEMORY_MIB * 2 ** 20) {
-    throw new Error(`its memory limit is ${memoryBytes} bytes, but a workload needs ${MIN_MEMORY_MIB} MiB`);
-  }
-  if (!hasLimits(limits)) return undefined;
-  return create(TokenLimitsSchema, {
-    cpus: cpus || undefined,
-    memoryBytes: memoryBytes || undefined,
-    replicas: replicas || undefined,
-  });
 }

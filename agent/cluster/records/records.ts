@@ -141,6 +141,7 @@ export class RecordStore implements Records, AsyncDisposable {
   readonly #listeners: RecordListeners;
   readonly #changes: Change[] = [];
   readonly #unreadable = new WeakSet<StoredRecord>();
+  readonly #changeCounts = new Map<string, number>();
   #isWriting = false;
   #writing: Promise<void> | undefined;
   /** Size of the record file after its last compaction, in bytes. */
@@ -190,6 +191,11 @@ export class RecordStore implements Records, AsyncDisposable {
 
   list(prefix: string): StoredRecord[] {
     return this.table.withPrefix(prefix).filter((record) => this.#isInForce(record));
+  }
+
+  /** Returns a number that grows whenever a record of these kinds changes, before the listeners are called. */
+  changeCount(...prefixes: string[]): number {
+    return prefixes.reduce((sum, prefix) => sum + (this.#changeCounts.get(kindOf(prefix)) ?? 0), 0);
   }
 
   level(quota: Quota): QuotaLevel {
@@ -529,6 +535,7 @@ export class RecordStore implements Records, AsyncDisposable {
     const changed = new Map([...batch.records, ...batch.evicted].map(({ key }) => [key, this.get(key)]));
     for (const entry of batch.entries) this.table.apply(entry);
     for (const key of before.symmetricDifference(quarantined())) changed.set(key, changed.get(key));
+    for (const key of changed.keys()) this.#changeCounts.set(kindOf(key), this.changeCount(key) + 1);
     return changed;
   }
 

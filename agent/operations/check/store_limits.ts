@@ -1,5 +1,6 @@
 import { QUOTA_NAMES, QUOTAS } from "../../cluster/records/core/quotas.ts";
 import type { Records } from "../../cluster/records/records.ts";
+import { MAX_SCOPES, SCOPE_PREFIX } from "../../cluster/secrets/scope_records.ts";
 import { MAX_SECRETS } from "../../cluster/secrets/secret_records.ts";
 import { MAX_API_TOKENS, TOKEN_PREFIX } from "../../cluster/secrets/token_records.ts";
 import { MAX_SECURED_DOMAINS } from "../../network/certificates/domain_routes.ts";
@@ -17,6 +18,7 @@ const COUNTED = [
     max: MAX_API_TOKENS,
     remedy: "remove expired and unused tokens",
   },
+  { name: "scopes", prefix: SCOPE_PREFIX, max: MAX_SCOPES, remedy: "purge unused scopes" },
   { name: "schedules", prefix: "schedule/", max: MAX_SCHEDULES, remedy: "remove unused schedules" },
   {
     name: "certificates",

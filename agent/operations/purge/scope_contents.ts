@@ -5,6 +5,7 @@ import type { InventoryVolume } from "../../../proto/gen/hypercore/v1/inventory_
 import { TokenRecordSchema } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { ownerByName, ownerOfResource } from "../../../runtime/volumes/names.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
+import { storedScopes } from "../../cluster/secrets/scope_records.ts";
 import type { SecretRecords } from "../../cluster/secrets/secret_records.ts";
 import { TOKEN_PREFIX } from "../../cluster/secrets/token_records.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -21,7 +22,7 @@ import { buildsOf } from "./builds.ts";
 export interface ContentSources {
   apps: Pick<Apps, "store" | "inventory">;
   core: Pick<ClusterCore, "list">;
-  records: Pick<RecordStore, "table">;
+  records: Pick<RecordStore, "table" | "list" | "read">;
   registers: Pick<Registers, "records">;
   schedules: Pick<ScheduleRecords, "list">;
   secrets: Pick<SecretRecords, "list">;
@@ -32,6 +33,8 @@ export interface ContentSources {
 export interface ScopeContents {
   /** The tokens whose scope has a name in common with the scope. Includes expired and quarantined tokens. */
   tokens: { name: string; key: string; scope: string }[];
+  /** The scopes with rules that have no name outside the scope. */
+  scopes: string[];
   /** The applications that are deployed or down, and the names after which volumes or secrets are named. */
   names: string[];
   /** The workloads that belong to no application and no schedule. */
@@ -118,6 +121,9 @@ export function scopeContents(scope: string, sources: ContentSources): ScopeCont
   });
   return {
     tokens: tokens.filter((each) => scopesOverlap(each.scope, scope)),
+    scopes: storedScopes(sources.records).map((each) => each.scope).filter((each) =>
+      each.split(",").every(covers)
+    ),
     names,
     workloads: [...workloads.values()],
     schedules,

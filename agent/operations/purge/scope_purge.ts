@@ -11,6 +11,7 @@ import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
 import { ownerOfResource } from "../../../runtime/volumes/names.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
+import { scopeRecordKey } from "../../cluster/secrets/scope_records.ts";
 import { clientName, principalOf } from "../../rpc/principal.ts";
 import type { Apps } from "../../apps/mod.ts";
 import { isWorkloadName } from "../../spec/mod.ts";
@@ -98,6 +99,8 @@ export class ScopePurge {
     const failed = this.#problems.length > 0 ? this.#problems : undeleted;
     const remaining = [...new Set([...failed, ...this.#obstacles(left), ...absent])];
     if (remaining.length === 0) {
+      // The rules go last, so that whatever remains of a tenant stays contained and suspended.
+      for (const each of left.scopes) await records.remove(scopeRecordKey(each));
       await owners.end(scope);
       await unfinished.finish(scope);
     }

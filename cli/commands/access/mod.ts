@@ -9,7 +9,7 @@ import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { clientCommand, collected, jsonOption, lazyAction, parsed } from "../../options/mod.ts";
 import { parseDuration } from "../../parse/duration.ts";
-import { parseInteger, parseMemoryMib, parseMilliCpus } from "../../parse/values.ts";
+import { parseBytes, parseInteger, parseMemoryMib, parseMilliCpus } from "../../parse/values.ts";
 
 /** Maximum value of `--replicas` in `hypercore token`. */
 const MAX_SCOPE_REPLICAS = 1_000_000;
@@ -82,9 +82,10 @@ function addTokenCommands(program: Command, io: Io, finish: Finish): void {
     .action(lazyAction(async () => (await import("./token.ts")).tokenCreate, { io, finish }));
   withRights(clientCommand(token, "update"))
     .description(
-      "change what a token may use, and keep its secret; each given list replaces the old one, and '' empties it",
+      "change what a token may use, or the rules of its scope; each given list replaces the old one, and '' empties it",
     )
-    .argument("<name>", "token name")
+    .argument("[name]", "token name")
+    .option("--scope <names>", "instead of a token: the scope whose rules to change")
     .option("--no-data", "withdraw the right that --data gives")
     .addOption(jsonOption())
     .action(lazyAction(async () => (await import("./token.ts")).tokenUpdate, { io, finish }));
@@ -154,6 +155,25 @@ function withRights(command: ReturnType<typeof clientCommand>) {
         "--replicas <count>",
         "with a scope: number of its replicas and single workloads, or none",
         orNone(count),
+      ),
+    )
+    .addOption(
+      parsed(
+        "--disk <size>",
+        "with a scope: disk space of its files and volumes, e.g. 20g, or none; replaces a new scope's share of each disk",
+        orNone(parseBytes),
+      ),
+    )
+    .option(
+      "--contained",
+      "with a scope: keep its workloads from private addresses (default for a new scope)",
+    )
+    .option("--no-contained", "with a scope: let its workloads reach private addresses")
+    .addOption(
+      collected(
+        "--private-range <cidr>",
+        "with a contained scope: private addresses that its workloads may reach, e.g. 10.0.5.0/24",
+        String,
       ),
     );
 }

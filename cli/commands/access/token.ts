@@ -1,5 +1,14 @@
-import { type ApiToken, type TokenLimits, TokenService } from "../../../proto/gen/hypercore/v1/token_pb.ts";
+import { create } from "@bufbuild/protobuf";
+import { scopeKey } from "../../../agent/spec/scope_names.ts";
+import {
+  type ApiToken,
+  ApiTokenSchema,
+  type ScopeRules,
+  type TokenLimits,
+  TokenService,
+} from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { countOf } from "../../../runtime/lib/wording/amounts.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { formatBytes } from "../../../runtime/lib/wording/progress_text.ts";
 import { connectApi } from "../../client/mod.ts";
 import { UsageError } from "../../exit.ts";
@@ -19,12 +28,17 @@ interface RightOptions {
   /** In MiB. */
   memory?: number;
   replicas?: number;
+  /** In bytes. */
+  disk?: number;
+  contained?: boolean;
+  privateRange?: string[];
 }
 
 interface Amounts {
   cpus?: number;
   memoryBytes?: number;
   replicas?: number;
+  diskBytes?: number;
 }
 
 /** The properties of a token that the commands print, by title. */
@@ -37,6 +51,7 @@ const COLUMNS: Record<string, (token: ReturnType<typeof described>) => string> =
   Images: ({ images }) => images.join(","),
   Data: ({ managesData }) => managesData ? "yes" : "",
   Limits: ({ limits }) => amountsText(limits),
+  Rules: ({ rules }) => rulesText(rules),
   Created: ({ createdAt = "" }) => createdAt,
   By: ({ createdBy }) => createdBy,
   Expires: ({ expiresAt = "", isExpired }) => isExpired ? `${expiresAt}, expired` : expiresAt,
@@ -56,56 +71,63 @@ export async function tokenCreate(
 ): Promise<void> {
   const api = connectApi(options, io);
   const { role, scope, ttl, domain: domains, port: ports, image: images } = options;
-  const rights = { domains, ports, images, managesData: options.data, limits: limitsOf(options) };
+  const rights = { domains, ports, images, managesData: options.data, ...rulesOf(options) };
   const request = {
     name,
     role,
     scope,
     ...rights,
+    privateRanges: options.privateRange,
     allowsOverlap: options.allowOverlap,
     ttlMs: BigInt(ttl ?? 0),
   };
-  const { token, unconfirmedNodes } = await api.client(TokenService).create(request)
+  const { token, unconfirmedNodes, rules, isNewScope } = await api.client(TokenService).create(request)
     .catch(api.failure(`Cannot create token "${name}"`));
   if (scope && role === "operate" && images === undefined) {
     await io.err(
       "note: without --image, this token can start only images that its applications have built\n",
     );
   }
+  for (const note of rules ? notesOn(rules, { ...options, name, isNewScope }) : []) {
+    await io.err(`note: ${note}\n`);
+  }
   await io.out(options.json ? `${JSON.stringify({ name, token })}\n` : `${token}\n`);
   await warnOfUnconfirmed(unconfirmedNodes, io);
   await printDone(`Created the token "${name}". Save it now: it cannot be shown again.`, io, options);
 }
 
-/** Runs `hypercore token update NAME`, and prints the token's properties. */
+/** Runs `hypercore token update`, and prints the properties of the token or scope. */
 export async function tokenUpdate(
-  name: string,
-  options: ClientOptions & RightOptions & { json?: true },
+  name: string | undefined,
+  options: ClientOptions & RightOptions & { scope?: string; json?: true },
   io: Io,
 ): Promise<void> {
-  const { domain, port, image, data: managesData, cpus, memory, replicas } = options;
-  if ([domain, port, image, managesData, cpus, memory, replicas].every((each) => each === undefined)) {
-    const flags = "--domain, --port, --image, --data, --no-data, --cpus, --memory or --replicas";
-    throw new UsageError(`Cannot update token "${name}": say what to change, with ${flags}`);
+  const { scope, domain, port, image, privateRange, data: managesData } = options;
+  if (!name === !scope) throw new UsageError("Cannot update a token: give either its name or --scope");
+  const subject = name ? `token "${name}"` : `scope "${scope}"`;
+  const [domains, ports, images, privateRanges] = [domain, port, image, privateRange]
+    .map((texts) => texts && { values: texts.filter((text) => text !== "") });
+  const { limits, ...change } = { domains, ports, images, managesData, privateRanges, ...rulesOf(options) };
+  if (Object.values({ ...limits, ...change }).every((each) => each === undefined)) {
+    throw new UsageError(
+      `Cannot update ${subject}: say what to change; "hypercore token update --help" lists the options`,
+    );
   }
   const api = connectApi(options, io);
-  const [domains, ports, images] = [domain, port, image]
-    .map((texts) => texts && { values: texts.filter((text) => text !== "") });
-  const { token, unconfirmedNodes } = await api.client(TokenService)
-    .update({ name, domains, ports, images, managesData, limits: limitsOf(options) })
-    .catch(api.failure(`Cannot update token "${name}"`));
-  const shown = described(token!);
+  const { token, rules, unconfirmedNodes } = await api.client(TokenService)
+    .update({ name, scope, limits, ...change }).catch(api.failure(`Cannot update ${subject}`));
+  const shown = described(token, rules);
   await io.out(options.json ? `${JSON.stringify(shown, null, 2)}\n` : formatAttributes(attributesOf(shown)));
   await warnOfUnconfirmed(unconfirmedNodes, io);
-  await printDone(`Updated the token "${name}".`, io, options);
+  await printDone(`Updated the ${subject}.`, io, options);
 }
 
 /** Runs `hypercore token show`, which says who the caller is. */
 export async function tokenShow(options: ClientOptions & { json?: true }, io: Io): Promise<void> {
   const api = connectApi(options, io);
-  const { token, limits, used } = await api.client(TokenService).show({})
+  const { token, rules, limits, used } = await api.client(TokenService).show({})
     .catch(api.failure("Cannot show the token"));
-  const shown = { ...described({ ...token!, limits }), used: amountsOf(used) };
+  const shown = { ...described({ ...token!, limits }, rules), used: amountsOf(used) };
   await io.out(
     options.json
       ? `${JSON.stringify(shown, null, 2)}\n`
@@ -117,9 +139,12 @@ export async function tokenShow(options: ClientOptions & { json?: true }, io: Io
 export async function tokenList(options: ClientOptions & { json?: true }, io: Io): Promise<void> {
   const api = connectApi(options, io);
   const answer = await api.client(TokenService).list({}).catch(api.failure("Cannot list tokens"));
-  const tokens = answer.tokens.map(described);
+  const scopes = new Map(answer.scopes.map((rules) => [rules.scope, rules]));
+  const tokens = answer.tokens.map((token) => described(token, scopes.get(scopeKey(token.scope))));
   if (options.json) await io.out(`${JSON.stringify(tokens, null, 2)}\n`);
   else {
+    for (const { scope } of answer.tokens) scopes.delete(scopeKey(scope));
+    tokens.push(...scopes.values().map((rules) => ({ ...described(undefined, rules), name: "(no token)" })));
     await io.out(formatTable(
       Object.keys(COLUMNS).map((title) => title.toUpperCase()),
       tokens.map((token) => Object.values(COLUMNS).map((text) => text(token))),
@@ -155,16 +180,40 @@ export async function replaceApiKey(options: ClientOptions & { json?: true }, io
   );
 }
 
-function limitsOf({ cpus, memory, replicas }: RightOptions) {
-  return {
+/** Returns the fields for a scope's rules that the requests to create and to update have in common. */
+function rulesOf({ cpus, memory, replicas, disk, contained }: RightOptions) {
+  const limits = {
     cpus: cpus && cpus / 1000,
     memoryBytes: memory === undefined ? undefined : BigInt(memory) << 20n,
     replicas,
+    diskBytes: disk === undefined ? undefined : BigInt(disk),
   };
+  return { limits, isContained: contained };
 }
 
-/** Returns a token as `--json` prints it. */
-function described(token: ApiToken) {
+/** Returns what the creator of a token should know about the rules of its scope. */
+function notesOn(
+  rules: ScopeRules,
+  { name, isNewScope, contained }: RightOptions & { name: string; isNewScope: boolean },
+): string[] {
+  const update = commandLine`hypercore token update ${name}`;
+  if (!isNewScope) {
+    const all = [amountsText(amountsOf(rules.limits)), rulesText(rules)].filter(Boolean).join(", ");
+    return [`the scope "${rules.scope}" exists already; its rules are: ${all}`];
+  }
+  return [
+    rules.isContained && rules.privateRanges.length === 0 &&
+    `the workloads that this token creates reach no private address outside the scope's own networks; allow some with "${update} --private-range CIDR"`,
+    rules.hasDiskShare &&
+    "on a disk that is three quarters full, the scope may use half of the space that others have left; --disk sets a limit instead",
+    !rules.isContained && contained === undefined &&
+    `the scope can reach private addresses and fill disks, because a node runs an older release; after its upgrade, run "${update} --contained --disk SIZE"`,
+  ].filter((note) => note !== false);
+}
+
+/** Returns a token as `--json` prints it. Without a token, describes only the scope. */
+function described(given: ApiToken | undefined, rules: ScopeRules | undefined) {
+  const token = given ?? create(ApiTokenSchema, { scope: rules?.scope, limits: rules?.limits });
   const { name, role, scope, domains, ports, images, managesData, createdAtMs, createdBy, expiresAtMs } =
     token;
   return {
@@ -176,6 +225,7 @@ function described(token: ApiToken) {
     images,
     managesData,
     limits: amountsOf(token.limits),
+    rules: rules && { ...rules, $typeName: undefined, scope: undefined, limits: undefined },
     createdAt: createdAtMs === 0n ? undefined : formatTime(createdAtMs),
     createdBy,
     expiresAt: expiresAtMs === 0n ? undefined : formatTime(expiresAtMs),
@@ -189,15 +239,29 @@ function attributesOf(token: ReturnType<typeof described>): [string, string][] {
 
 function amountsOf(limits: TokenLimits | undefined): Amounts | undefined {
   if (limits === undefined) return undefined;
-  const { cpus, memoryBytes, replicas } = limits;
-  return { cpus, memoryBytes: memoryBytes === undefined ? undefined : Number(memoryBytes), replicas };
+  const [memoryBytes, diskBytes] = [limits.memoryBytes, limits.diskBytes]
+    .map((bytes) => bytes === undefined ? undefined : Number(bytes));
+  return { cpus: limits.cpus, memoryBytes, replicas: limits.replicas, diskBytes };
 }
 
-function amountsText({ cpus, memoryBytes, replicas }: Amounts = {}): string {
+function amountsText({ cpus, memoryBytes, replicas, diskBytes }: Amounts = {}): string {
   return [
     cpus !== undefined && countOf(cpus, "vCPU"),
     memoryBytes !== undefined && formatBytes(memoryBytes),
     replicas !== undefined && countOf(replicas, "replica"),
+    diskBytes !== undefined && `${formatBytes(diskBytes)} of disk`,
+  ].filter(Boolean).join(", ");
+}
+
+function rulesText(rules: Omit<ScopeRules, "$typeName" | "scope" | "limits"> | undefined): string {
+  if (rules === undefined) return "";
+  const { isSuspended, isContained, privateRanges, hasDiskShare, policy } = rules;
+  const exceptions = privateRanges.length > 0 ? ` except ${privateRanges.join(" ")}` : "";
+  return [
+    isSuspended && "suspended",
+    isContained ? `contained${exceptions}` : "not contained",
+    hasDiskShare && "disk share",
+    policy !== "" && "policy",
   ].filter(Boolean).join(", ");
 }
 

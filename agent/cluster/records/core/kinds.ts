@@ -72,6 +72,7 @@ const KINDS = {
   "secret": row("secrets", "refused", "listed", "adds", "owned"),
   "registry": row("general", "refused", "listed", "adds", "stays"),
   "api-token": row("general", "refused", "suspended", "custom", "owned"),
+  "scope": row("general", "refused", "listed", "adds", "owned"),
   "acme-account": row("certificates", "refused", "listed", "overwrites", "stays"),
   "domain-certificate": row("certificates", "replaced", "listed", "overwrites", "stays"),
   "certificate-order": row("certificates", "refused", "kept", "omitted", "stays"),

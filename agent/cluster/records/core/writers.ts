@@ -8,7 +8,7 @@ import type { RecordTable } from "./table.ts";
  */
 export class Writers {
   readonly #table: RecordTable;
-  readonly #selfId: string;
+  readonly selfId: string;
   readonly #isEnforced: () => boolean;
 
   /**
@@ -17,7 +17,7 @@ export class Writers {
    */
   constructor(table: RecordTable, { selfId, isEnforced }: { selfId: string; isEnforced: () => boolean }) {
     this.#table = table;
-    this.#selfId = selfId;
+    this.selfId = selfId;
     this.#isEnforced = isEnforced;
   }
 
@@ -30,7 +30,7 @@ export class Writers {
    * members.
    */
   mayWrite(nodeId: string): boolean {
-    if (nodeId === this.#selfId) return true;
+    if (nodeId === this.selfId) return true;
     if (this.isRevoked(nodeId)) return false;
     return !this.#isEnforced() || this.#table.get(MEMBER_PREFIX + nodeId)?.value !== undefined;
   }

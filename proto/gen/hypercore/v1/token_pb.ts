@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/token.proto.
  */
 export const file_hypercore_v1_token: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvdG9rZW4ucHJvdG8SDGh5cGVyY29yZS52MSLoAQoIQXBpVG9rZW4SDAoEbmFtZRgBIAEoCRIMCgRyb2xlGAIgASgJEg0KBXNjb3BlGAMgASgJEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAMSEgoKY3JlYXRlZF9ieRgFIAEoCRIVCg1leHBpcmVzX2F0X21zGAYgASgDEg8KB2RvbWFpbnMYCiADKAkSDQoFcG9ydHMYCyADKAkSDgoGaW1hZ2VzGAwgAygJEhQKDG1hbmFnZXNfZGF0YRgNIAEoCBIpCgZsaW1pdHMYDiABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMioQEKC1Rva2VuTGltaXRzEhEKBGNwdXMYASABKAFIAIgBARIZCgxtZW1vcnlfYnl0ZXMYAiABKARIAYgBARIVCghyZXBsaWNhcxgDIAEoDUgCiAEBEhcKCmRpc2tfYnl0ZXMYBCABKARIA4gBAUIHCgVfY3B1c0IPCg1fbWVtb3J5X2J5dGVzQgsKCV9yZXBsaWNhc0INCgtfZGlza19ieXRlcyKyAQoKU2NvcGVSdWxlcxINCgVzY29wZRgBIAEoCRIpCgZsaW1pdHMYAiABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMSFgoOaGFzX2Rpc2tfc2hhcmUYAyABKAgSFAoMaXNfY29udGFpbmVkGAQgASgIEhYKDnByaXZhdGVfcmFuZ2VzGAUgAygJEg4KBnBvbGljeRgGIAEoCRIUCgxpc19zdXNwZW5kZWQYByABKAgiZgoLVG9rZW5SZWNvcmQSJQoFdG9rZW4YASABKAsyFi5oeXBlcmNvcmUudjEuQXBpVG9rZW4SEwoLc2VjcmV0X2hhc2gYAiABKAwSGwoTbGltaXRlZF9zZWNyZXRfaGFzaBgDIAEoDCLYAQoSQ3JlYXRlVG9rZW5SZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEcm9sZRgCIAEoCRINCgVzY29wZRgDIAEoCRIOCgZ0dGxfbXMYBCABKAQSDwoHZG9tYWlucxgKIAMoCRINCgVwb3J0cxgLIAMoCRIOCgZpbWFnZXMYDCADKAkSFAoMbWFuYWdlc19kYXRhGA0gASgIEikKBmxpbWl0cxgOIAEoCzIZLmh5cGVyY29yZS52MS5Ub2tlbkxpbWl0cxIWCg5hbGxvd3Nfb3ZlcmxhcBgPIAEoCCI/ChNDcmVhdGVUb2tlblJlc3BvbnNlEg0KBXRva2VuGAEgASgJEhkKEXVuY29uZmlybWVkX25vZGVzGAIgAygJIr4CChJVcGRhdGVUb2tlblJlcXVlc3QSDAoEbmFtZRgBIAEoCRI4Cgdkb21haW5zGAogASgLMicuaHlwZXJjb3JlLnYxLlVwZGF0ZVRva2VuUmVxdWVzdC5WYWx1ZXMSNgoFcG9ydHMYCyABKAsyJy5oeXBlcmNvcmUudjEuVXBkYXRlVG9rZW5SZXF1ZXN0LlZhbHVlcxI3CgZpbWFnZXMYDCABKAsyJy5oeXBlcmNvcmUudjEuVXBkYXRlVG9rZW5SZXF1ZXN0LlZhbHVlcxIZCgxtYW5hZ2VzX2RhdGEYDSABKAhIAIgBARIpCgZsaW1pdHMYDiABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMaGAoGVmFsdWVzEg4KBnZhbHVlcxgBIAMoCUIPCg1fbWFuYWdlc19kYXRhIlcKE1VwZGF0ZVRva2VuUmVzcG9uc2USJQoFdG9rZW4YASABKAsyFi5oeXBlcmNvcmUudjEuQXBpVG9rZW4SGQoRdW5jb25maXJtZWRfbm9kZXMYAiADKAkiEgoQU2hvd1Rva2VuUmVxdWVzdCKfAQoRU2hvd1Rva2VuUmVzcG9uc2USJQoFdG9rZW4YASABKAsyFi5oeXBlcmNvcmUudjEuQXBpVG9rZW4SJwoEdXNlZBgCIAEoCzIZLmh5cGVyY29yZS52MS5Ub2tlbkxpbWl0cxIpCgZsaW1pdHMYAyABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMSDwoHbWV0aG9kcxgEIAMoCSITChFMaXN0VG9rZW5zUmVxdWVzdCI8ChJMaXN0VG9rZW5zUmVzcG9uc2USJgoGdG9rZW5zGAEgAygLMhYuaHlwZXJjb3JlLnYxLkFwaVRva2VuIiIKElJlbW92ZVRva2VuUmVxdWVzdBIMCgRuYW1lGAEgASgJIjAKE1JlbW92ZVRva2VuUmVzcG9uc2USGQoRdW5jb25maXJtZWRfbm9kZXMYASADKAkiFgoUUmVwbGFjZUFwaUtleVJlcXVlc3QiJAoVUmVwbGFjZUFwaUtleVJlc3BvbnNlEgsKA3BpbhgBIAEoCTLmAwoMVG9rZW5TZXJ2aWNlEk0KBkNyZWF0ZRIgLmh5cGVyY29yZS52MS5DcmVhdGVUb2tlblJlcXVlc3QaIS5oeXBlcmNvcmUudjEuQ3JlYXRlVG9rZW5SZXNwb25zZRJNCgZVcGRhdGUSIC5oeXBlcmNvcmUudjEuVXBkYXRlVG9rZW5SZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLlVwZGF0ZVRva2VuUmVzcG9uc2USRwoEU2hvdxIeLmh5cGVyY29yZS52MS5TaG93VG9rZW5SZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLlNob3dUb2tlblJlc3BvbnNlEkkKBExpc3QSHy5oeXBlcmNvcmUudjEuTGlzdFRva2Vuc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuTGlzdFRva2Vuc1Jlc3BvbnNlEk0KBlJlbW92ZRIgLmh5cGVyY29yZS52MS5SZW1vdmVUb2tlblJlcXVlc3QaIS5oeXBlcmNvcmUudjEuUmVtb3ZlVG9rZW5SZXNwb25zZRJVCgpSZXBsYWNlS2V5EiIuaHlwZXJjb3JlLnYxLlJlcGxhY2VBcGlLZXlSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLlJlcGxhY2VBcGlLZXlSZXNwb25zZWIGcHJvdG8z");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvdG9rZW4ucHJvdG8SDGh5cGVyY29yZS52MSLoAQoIQXBpVG9rZW4SDAoEbmFtZRgBIAEoCRIMCgRyb2xlGAIgASgJEg0KBXNjb3BlGAMgASgJEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAMSEgoKY3JlYXRlZF9ieRgFIAEoCRIVCg1leHBpcmVzX2F0X21zGAYgASgDEg8KB2RvbWFpbnMYCiADKAkSDQoFcG9ydHMYCyADKAkSDgoGaW1hZ2VzGAwgAygJEhQKDG1hbmFnZXNfZGF0YRgNIAEoCBIpCgZsaW1pdHMYDiABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMioQEKC1Rva2VuTGltaXRzEhEKBGNwdXMYASABKAFIAIgBARIZCgxtZW1vcnlfYnl0ZXMYAiABKARIAYgBARIVCghyZXBsaWNhcxgDIAEoDUgCiAEBEhcKCmRpc2tfYnl0ZXMYBCABKARIA4gBAUIHCgVfY3B1c0IPCg1fbWVtb3J5X2J5dGVzQgsKCV9yZXBsaWNhc0INCgtfZGlza19ieXRlcyKyAQoKU2NvcGVSdWxlcxINCgVzY29wZRgBIAEoCRIpCgZsaW1pdHMYAiABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMSFgoOaGFzX2Rpc2tfc2hhcmUYAyABKAgSFAoMaXNfY29udGFpbmVkGAQgASgIEhYKDnByaXZhdGVfcmFuZ2VzGAUgAygJEg4KBnBvbGljeRgGIAEoCRIUCgxpc19zdXNwZW5kZWQYByABKAgiZgoLVG9rZW5SZWNvcmQSJQoFdG9rZW4YASABKAsyFi5oeXBlcmNvcmUudjEuQXBpVG9rZW4SEwoLc2VjcmV0X2hhc2gYAiABKAwSGwoTbGltaXRlZF9zZWNyZXRfaGFzaBgDIAEoDCLoAgoSQ3JlYXRlVG9rZW5SZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEcm9sZRgCIAEoCRINCgVzY29wZRgDIAEoCRIOCgZ0dGxfbXMYBCABKAQSDwoHZG9tYWlucxgKIAMoCRINCgVwb3J0cxgLIAMoCRIOCgZpbWFnZXMYDCADKAkSFAoMbWFuYWdlc19kYXRhGA0gASgIEikKBmxpbWl0cxgOIAEoCzIZLmh5cGVyY29yZS52MS5Ub2tlbkxpbWl0cxIWCg5hbGxvd3Nfb3ZlcmxhcBgPIAEoCBIZCgxpc19jb250YWluZWQYECABKAhIAIgBARIWCg5wcml2YXRlX3JhbmdlcxgRIAMoCRITCgZwb2xpY3kYEiABKAlIAYgBARIZCgxpc19zdXNwZW5kZWQYEyABKAhIAogBAUIPCg1faXNfY29udGFpbmVkQgkKB19wb2xpY3lCDwoNX2lzX3N1c3BlbmRlZCJ+ChNDcmVhdGVUb2tlblJlc3BvbnNlEg0KBXRva2VuGAEgASgJEhkKEXVuY29uZmlybWVkX25vZGVzGAIgAygJEicKBXJ1bGVzGAMgASgLMhguaHlwZXJjb3JlLnYxLlNjb3BlUnVsZXMSFAoMaXNfbmV3X3Njb3BlGAQgASgIIoYEChJVcGRhdGVUb2tlblJlcXVlc3QSDAoEbmFtZRgBIAEoCRINCgVzY29wZRgCIAEoCRI4Cgdkb21haW5zGAogASgLMicuaHlwZXJjb3JlLnYxLlVwZGF0ZVRva2VuUmVxdWVzdC5WYWx1ZXMSNgoFcG9ydHMYCyABKAsyJy5oeXBlcmNvcmUudjEuVXBkYXRlVG9rZW5SZXF1ZXN0LlZhbHVlcxI3CgZpbWFnZXMYDCABKAsyJy5oeXBlcmNvcmUudjEuVXBkYXRlVG9rZW5SZXF1ZXN0LlZhbHVlcxIZCgxtYW5hZ2VzX2RhdGEYDSABKAhIAIgBARIpCgZsaW1pdHMYDiABKAsyGS5oeXBlcmNvcmUudjEuVG9rZW5MaW1pdHMSGQoMaXNfY29udGFpbmVkGBAgASgISAGIAQESPwoOcHJpdmF0ZV9yYW5nZXMYESABKAsyJy5oeXBlcmNvcmUudjEuVXBkYXRlVG9rZW5SZXF1ZXN0LlZhbHVlcxITCgZwb2xpY3kYEiABKAlIAogBARIZCgxpc19zdXNwZW5kZWQYEyABKAhIA4gBARoYCgZWYWx1ZXMSDgoGdmFsdWVzGAEgAygJQg8KDV9tYW5hZ2VzX2RhdGFCDwoNX2lzX2NvbnRhaW5lZEIJCgdfcG9saWN5Qg8KDV9pc19zdXNwZW5kZWQigAEKE1VwZGF0ZVRva2VuUmVzcG9uc2USJQoFdG9rZW4YASABKAsyFi5oeXBlcmNvcmUudjEuQXBpVG9rZW4SGQoRdW5jb25maXJtZWRfbm9kZXMYAiADKAkSJwoFcnVsZXMYAyABKAsyGC5oeXBlcmNvcmUudjEuU2NvcGVSdWxlcyISChBTaG93VG9rZW5SZXF1ZXN0IsgBChFTaG93VG9rZW5SZXNwb25zZRIlCgV0b2tlbhgBIAEoCzIWLmh5cGVyY29yZS52MS5BcGlUb2tlbhInCgR1c2VkGAIgASgLMhkuaHlwZXJjb3JlLnYxLlRva2VuTGltaXRzEikKBmxpbWl0cxgDIAEoCzIZLmh5cGVyY29yZS52MS5Ub2tlbkxpbWl0cxIPCgdtZXRob2RzGAQgAygJEicKBXJ1bGVzGAUgASgLMhguaHlwZXJjb3JlLnYxLlNjb3BlUnVsZXMiEwoRTGlzdFRva2Vuc1JlcXVlc3QiZgoSTGlzdFRva2Vuc1Jlc3BvbnNlEiYKBnRva2VucxgBIAMoCzIWLmh5cGVyY29yZS52MS5BcGlUb2tlbhIoCgZzY29wZXMYAiADKAsyGC5oeXBlcmNvcmUudjEuU2NvcGVSdWxlcyIiChJSZW1vdmVUb2tlblJlcXVlc3QSDAoEbmFtZRgBIAEoCSIwChNSZW1vdmVUb2tlblJlc3BvbnNlEhkKEXVuY29uZmlybWVkX25vZGVzGAEgAygJIhYKFFJlcGxhY2VBcGlLZXlSZXF1ZXN0IiQKFVJlcGxhY2VBcGlLZXlSZXNwb25zZRILCgNwaW4YASABKAky5gMKDFRva2VuU2VydmljZRJNCgZDcmVhdGUSIC5oeXBlcmNvcmUudjEuQ3JlYXRlVG9rZW5SZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkNyZWF0ZVRva2VuUmVzcG9uc2USTQoGVXBkYXRlEiAuaHlwZXJjb3JlLnYxLlVwZGF0ZVRva2VuUmVxdWVzdBohLmh5cGVyY29yZS52MS5VcGRhdGVUb2tlblJlc3BvbnNlEkcKBFNob3cSHi5oeXBlcmNvcmUudjEuU2hvd1Rva2VuUmVxdWVzdBofLmh5cGVyY29yZS52MS5TaG93VG9rZW5SZXNwb25zZRJJCgRMaXN0Eh8uaHlwZXJjb3JlLnYxLkxpc3RUb2tlbnNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkxpc3RUb2tlbnNSZXNwb25zZRJNCgZSZW1vdmUSIC5oeXBlcmNvcmUudjEuUmVtb3ZlVG9rZW5SZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLlJlbW92ZVRva2VuUmVzcG9uc2USVQoKUmVwbGFjZUtleRIiLmh5cGVyY29yZS52MS5SZXBsYWNlQXBpS2V5UmVxdWVzdBojLmh5cGVyY29yZS52MS5SZXBsYWNlQXBpS2V5UmVzcG9uc2ViBnByb3RvMw");
 
 /**
  * @generated from message hypercore.v1.ApiToken
@@ -87,7 +87,7 @@ export type ApiToken = Message<"hypercore.v1.ApiToken"> & {
   managesData: boolean;
 
   /**
-   * Limits of all workloads in the token's scope together. Absent if the token has none.
+   * Limits of all workloads in the token's scope together. Absent if the scope has none.
    *
    * @generated from field: hypercore.v1.TokenLimits limits = 14;
    */
@@ -289,6 +289,9 @@ export type CreateTokenRequest = Message<"hypercore.v1.CreateTokenRequest"> & {
   managesData: boolean;
 
   /**
+   * Sets limits of the scope. A limit that is absent or zero leaves that of an existing scope unchanged.
+   * For a new scope, `disk_bytes` replaces the default share of each disk, even if it is zero.
+   *
    * @generated from field: hypercore.v1.TokenLimits limits = 14;
    */
   limits?: TokenLimits | undefined;
@@ -299,6 +302,29 @@ export type CreateTokenRequest = Message<"hypercore.v1.CreateTokenRequest"> & {
    * @generated from field: bool allows_overlap = 15;
    */
   allowsOverlap: boolean;
+
+  /**
+   * Rules of the scope, as in ScopeRules. A field that is absent or empty leaves the rule of an existing scope
+   * unchanged. A new scope is contained by default.
+   *
+   * @generated from field: optional bool is_contained = 16;
+   */
+  isContained?: boolean | undefined;
+
+  /**
+   * @generated from field: repeated string private_ranges = 17;
+   */
+  privateRanges: string[];
+
+  /**
+   * @generated from field: optional string policy = 18;
+   */
+  policy?: string | undefined;
+
+  /**
+   * @generated from field: optional bool is_suspended = 19;
+   */
+  isSuspended?: boolean | undefined;
 };
 
 /**
@@ -327,6 +353,20 @@ export type CreateTokenResponse = Message<"hypercore.v1.CreateTokenResponse"> & 
    * @generated from field: repeated string unconfirmed_nodes = 2;
    */
   unconfirmedNodes: string[];
+
+  /**
+   * The rules of the token's scope. Absent if the token has no scope.
+   *
+   * @generated from field: hypercore.v1.ScopeRules rules = 3;
+   */
+  rules?: ScopeRules | undefined;
+
+  /**
+   * Whether the cluster did not know the scope before.
+   *
+   * @generated from field: bool is_new_scope = 4;
+   */
+  isNewScope: boolean;
 };
 
 /**
@@ -337,7 +377,7 @@ export const CreateTokenResponseSchema: GenMessage<CreateTokenResponse> = /*@__P
   messageDesc(file_hypercore_v1_token, 5);
 
 /**
- * Each field that is absent leaves the token's value unchanged, also within `limits`.
+ * Each field that is absent leaves the value of the token or scope unchanged, also within `limits`.
  *
  * @generated from message hypercore.v1.UpdateTokenRequest
  */
@@ -346,6 +386,13 @@ export type UpdateTokenRequest = Message<"hypercore.v1.UpdateTokenRequest"> & {
    * @generated from field: string name = 1;
    */
   name: string;
+
+  /**
+   * Replaces `name` in a request that changes only the rules of a scope, which need not have a token.
+   *
+   * @generated from field: string scope = 2;
+   */
+  scope: string;
 
   /**
    * @generated from field: hypercore.v1.UpdateTokenRequest.Values domains = 10;
@@ -368,11 +415,33 @@ export type UpdateTokenRequest = Message<"hypercore.v1.UpdateTokenRequest"> & {
   managesData?: boolean | undefined;
 
   /**
-   * A limit of zero removes that limit.
+   * A limit of zero removes that limit. `disk_bytes` replaces the default share of each disk, even if it is zero.
    *
    * @generated from field: hypercore.v1.TokenLimits limits = 14;
    */
   limits?: TokenLimits | undefined;
+
+  /**
+   * Rules of the scope, as in ScopeRules. An empty policy removes the scope's policy.
+   *
+   * @generated from field: optional bool is_contained = 16;
+   */
+  isContained?: boolean | undefined;
+
+  /**
+   * @generated from field: hypercore.v1.UpdateTokenRequest.Values private_ranges = 17;
+   */
+  privateRanges?: UpdateTokenRequest_Values | undefined;
+
+  /**
+   * @generated from field: optional string policy = 18;
+   */
+  policy?: string | undefined;
+
+  /**
+   * @generated from field: optional bool is_suspended = 19;
+   */
+  isSuspended?: boolean | undefined;
 };
 
 /**
@@ -406,6 +475,8 @@ export const UpdateTokenRequest_ValuesSchema: GenMessage<UpdateTokenRequest_Valu
  */
 export type UpdateTokenResponse = Message<"hypercore.v1.UpdateTokenResponse"> & {
   /**
+   * Absent if the request names a scope.
+   *
    * @generated from field: hypercore.v1.ApiToken token = 1;
    */
   token?: ApiToken | undefined;
@@ -416,6 +487,11 @@ export type UpdateTokenResponse = Message<"hypercore.v1.UpdateTokenResponse"> & 
    * @generated from field: repeated string unconfirmed_nodes = 2;
    */
   unconfirmedNodes: string[];
+
+  /**
+   * @generated from field: hypercore.v1.ScopeRules rules = 3;
+   */
+  rules?: ScopeRules | undefined;
 };
 
 /**
@@ -457,7 +533,7 @@ export type ShowTokenResponse = Message<"hypercore.v1.ShowTokenResponse"> & {
   used?: TokenLimits | undefined;
 
   /**
-   * The lowest limits among all tokens with the same scope, which are those in force.
+   * The limits of the token's scope.
    *
    * @generated from field: hypercore.v1.TokenLimits limits = 3;
    */
@@ -470,6 +546,13 @@ export type ShowTokenResponse = Message<"hypercore.v1.ShowTokenResponse"> & {
    * @generated from field: repeated string methods = 4;
    */
   methods: string[];
+
+  /**
+   * The rules of the token's scope. Absent if the token has no scope.
+   *
+   * @generated from field: hypercore.v1.ScopeRules rules = 5;
+   */
+  rules?: ScopeRules | undefined;
 };
 
 /**
@@ -500,6 +583,13 @@ export type ListTokensResponse = Message<"hypercore.v1.ListTokensResponse"> & {
    * @generated from field: repeated hypercore.v1.ApiToken tokens = 1;
    */
   tokens: ApiToken[];
+
+  /**
+   * The rules of all scopes, also of those whose tokens are gone. Each scope's patterns are sorted.
+   *
+   * @generated from field: repeated hypercore.v1.ScopeRules scopes = 2;
+   */
+  scopes: ScopeRules[];
 };
 
 /**
@@ -594,7 +684,7 @@ export const TokenService: GenService<{
     output: typeof CreateTokenResponseSchema;
   },
   /**
-   * Changes what a token with a scope may use, and keeps its secret.
+   * Changes what a token with a scope may use, and the rules of that scope. The token keeps its secret.
    *
    * @generated from rpc hypercore.v1.TokenService.Update
    */
