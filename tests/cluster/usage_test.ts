@@ -81,6 +81,13 @@ Deno.test("usage outlives workloads and nodes, and each owner sees only its own"
     assert.match(await run("usage --until 100d", 1), /usage is kept for 90 days/);
   });
 
+  await t.step("the time more than 90 days ago is a gap, also in the export", async () => {
+    const file = `${n1.dataDir}/old.jsonl`;
+    assert.match(await run("usage --since 100d"), /^Gap: the usage of the cluster from .*kept for 90 days$/m);
+    await run(`usage --since 100d --export ${file} ${token}`);
+    assert.match((await runCli(["proof", "verify", file])).out, /^INCOMPLETE.*^Gap: .*kept for 90 days$/ms);
+  });
+
   await t.step("the purge of an application leaves it in its tenant's bill", async () => {
     await run("remove --purge --yes acme-shop");
     await untilRecordsAgree(nodes);
@@ -129,5 +136,10 @@ Deno.test("usage outlives workloads and nodes, and each owner sees only its own"
       true,
     ]]);
     assert.match(await run("usage --since 1d"), /^acme-shop +0\.\d+ .*^Gap: the usage on node "n3" from /ms);
+  });
+
+  await t.step("the gap concerns only the names that were on that node", async () => {
+    assert.deepEqual((await usage()).gaps.map(({ names }) => names), [["blog"]]);
+    assert.deepEqual([(await usage(token)).gaps, (await usage("wiki")).gaps], [[], []]);
   });
 });

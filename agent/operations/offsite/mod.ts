@@ -87,6 +87,7 @@ export function openOffsite(
   const nowMs = Date.now;
   const client = (to: string) => network.client(OffsiteNodeService, to);
   const offsiteRecords = new OffsiteRecords(records);
+  const owners = new NameOwners(records);
   const offsite = new Offsite({
     dataDir,
     dir,
@@ -94,7 +95,7 @@ export function openOffsite(
     offsiteRecords,
     volumes,
     volumeRecords,
-    owners: new NameOwners(records),
+    owners,
     scheduleClock,
     signal,
   });
@@ -145,6 +146,7 @@ export function openOffsite(
     core,
     records,
     offsiteRecords,
+    owners,
     volumes,
     volumeRecords,
     apps,

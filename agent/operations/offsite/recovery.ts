@@ -25,6 +25,7 @@ import { pinnedDirectories } from "../../spec/directories.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { RecoveredVolume } from "../../storage/volumes/restores.ts";
 import { volumeKeyOf, type VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import type { NameOwners } from "../../trust/usage/owners.ts";
 import { withBackup } from "./coordinator.ts";
 import { MissingImages, type MissingImagesOptions } from "./missing_images.ts";
 import type { OffsiteRecords } from "./offsite_records.ts";
@@ -61,6 +62,7 @@ export interface RecoveryOptions extends ResticNode, SavedImagesOptions, Recover
   network: AwaitImagesOptions["network"];
   records: Pick<Records, "list" | "put">;
   offsiteRecords: OffsiteRecords;
+  owners: Pick<NameOwners, "noteRecovery">;
   volumes: Pick<NodeVolumes, "restores" | "copies" | "operations">;
   volumeRecords: Pick<VolumeRecords, "holders" | "registers">;
   placer: Pick<Placer, "place">;
@@ -207,6 +209,7 @@ export class Recovery {
         scope.signal.throwIfAborted();
         requireEmpty();
         options.signal.removeEventListener("abort", interrupt);
+        if (!isContinued) await this.#options.owners.noteRecovery();
         await offsiteRecords.putRecovery(backup.id);
         hasChanged = true;
       });

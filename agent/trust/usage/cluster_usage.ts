@@ -11,8 +11,11 @@ import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { compareTexts } from "../../../runtime/lib/text.ts";
 import { askNodes, type KnownNode } from "../../rpc/ask_nodes.ts";
 import type { Scope } from "../../rpc/scope.ts";
+import { scopesOverlap } from "../../spec/scope_names.ts";
 import { isNewer } from "./copies.ts";
-import { gapsOf, type ReportedNode } from "./gaps.ts";
+import { ExcessNames } from "./excess_names.ts";
+import { gapsOf, gapWithin, type ReportedNode } from "./gaps.ts";
+import type { NameList } from "./node_names.ts";
 import type { NameOwners } from "./owners.ts";
 import { DAY_MS, HOUR_MS, peekUsage, RETENTION_MS, startOf, type UsageBody } from "./record.ts";
 import { dayKey } from "./store.ts";
@@ -22,6 +25,7 @@ import { type Period, UsageTotals } from "./totals.ts";
 const READ_MS = 300_000;
 /** The latest time that a request may name: the end of the year 9999, in milliseconds since the epoch. */
 const MAX_TIME_MS = Date.UTC(10_000, 0);
+const RECOVERED = "the cluster was recovered from an offsite backup, which contains no usage";
 /** Matches a name, or a pattern such as `acme-*`. */
 const NAME = /^[A-Za-z0-9][\w.-]{0,127}(-\*)?$/;
 
@@ -31,7 +35,8 @@ export interface ClusterUsageOptions {
   members(): readonly Pick<ReportedNode, "id" | "name" | "endedMs">[];
   /** Returns a client for the sums that a node stores, also for this node. */
   client(nodeId: string): Pick<Client<typeof UsageCopyService>, "listDays" | "read">;
-  owners: Pick<NameOwners, "ownedSinceMs">;
+  owners: Pick<NameOwners, "ofScope" | "patternOf" | "recoveredAtMs">;
+  namesOn(nodeId: string): NameList | undefined;
   nowMs: () => number;
 }
 
@@ -64,10 +69,10 @@ export class ClusterUsage {
     query: UsageQuery,
     reader: UsageReader,
   ): Promise<Period & { usage: Usage[]; gaps: UsageGap[] }> {
-    const period = periodOf(query, this.#options.nowMs());
+    const { period, lost } = this.#periodOf(query);
     const totals = new UsageTotals(period);
     const { gaps } = await this.#read(
-      { name: query.name, period },
+      { name: query.name, period, lost },
       { ...reader, onRecords: ({ records }) => records.forEach(({ body }) => totals.add(body)) },
     );
     return { ...period, usage: totals.list(), gaps };
@@ -81,11 +86,24 @@ export class ClusterUsage {
     query: UsageQuery,
     reader: UsageReader & { onRecords(records: NodeRecords): void | Promise<void> },
   ): Promise<{ period: Period; gaps: UsageGap[] }> {
-    return await this.#read({ name: query.name, period: periodOf(query, this.#options.nowMs()) }, reader);
+    return await this.#read({ name: query.name, ...this.#periodOf(query) }, reader);
+  }
+
+  /** Returns the part of a query's period for which usage is kept, and the gaps of the whole cluster. */
+  #periodOf(query: UsageQuery): { period: Period; lost: UsageGap[] } {
+    const { owners: { recoveredAtMs }, nowMs } = this.#options;
+    const oldestMs = startOf(nowMs() - RETENTION_MS, HOUR_MS);
+    const asked = hoursOf(query, { nowMs: nowMs(), oldestMs });
+    const period = { ...asked, sinceMs: Math.max(asked.sinceMs, oldestMs) };
+    const lost = [
+      ...gapWithin(asked, { sinceMs: 0, untilMs: oldestMs, reason: "usage is kept for 90 days" }),
+      ...gapWithin(period, { sinceMs: 0, untilMs: recoveredAtMs, reason: RECOVERED }),
+    ];
+    return { period, lost };
   }
 
   async #read(
-    { name, period }: { name: string; period: Period },
+    { name, period, lost }: { name: string; period: Period; lost: UsageGap[] },
     { scope, signal, onRecords }: Parameters<ClusterUsage["read"]>[1],
   ): Promise<{ period: Period; gaps: UsageGap[] }> {
     const { client, owners, nowMs } = this.#options;
@@ -99,13 +117,16 @@ export class ClusterUsage {
       day.dayMs + DAY_MS > period.sinceMs && day.dayMs < period.untilMs
     )
       .sort((a, b) => a.day.dayMs - b.day.dayMs);
+    const subject = name || scope?.name;
+    const ownedSinceMs = scope ? owners.ofScope(scope.name) : () => 0;
     const isVisible = (body: UsageBody) =>
-      scope === undefined || scope.covers(body.name) && body.owned_since_ms >= owners.ownedSinceMs(body.name);
+      (scope?.covers(body.name) ?? true) && body.owned_since_ms >= ownedSinceMs(body.name);
+    const excess = new ExcessNames(subject, owners);
     for (const [holder, held] of Map.groupBy(wanted, ({ holder }) => holder)) {
-      const request = { days: held.map(({ day }) => day), names: name || scope?.name };
+      const request = { days: held.map(({ day }) => day), names: excess.namesToRead };
       for await (const part of client(holder.id).read(request, { signal, timeoutMs: READ_MS })) {
         const records = part.records.map((line) => ({ line, body: bodyOf(line, { holder, day: part.day! }) }))
-          .filter(({ body }) => isVisible(body));
+          .filter(({ body }) => !excess.takes(body, part.day!) && isVisible(body));
         if (records.length > 0) {
           await onRecords({ nodeId: part.day!.nodeId, identity: part.identity, records });
         }
@@ -113,12 +134,17 @@ export class ClusterUsage {
         signal.throwIfAborted();
       }
     }
-    return { period, gaps: nodes.flatMap((node) => gapsOf(node, { period, nowMs: nowMs() })) };
+    const concerns = subject === undefined
+      ? undefined
+      : (listed: string, gap: UsageGap) =>
+        scopesOverlap(subject, listed) && ownedSinceMs(listed) < gap.untilMs;
+    const missing = nodes.flatMap((node) => gapsOf(node, { period, nowMs: nowMs(), concerns }));
+    return { period, gaps: [...lost, ...missing, ...excess.gaps(period)] };
   }
 
   /** Asks all live nodes which days they store, and chooses one source for each node and day. */
   async #survey(signal: AbortSignal): Promise<{ sources: Source[]; nodes: ReportedNode[] }> {
-    const { core, members, client } = this.#options;
+    const { core, members, client, namesOn } = this.#options;
     const sources = new Map<string, Source>();
     const problems = new Map<string, string>();
     const isOwn = ({ day, holder }: Source) => day.nodeId === holder.id;
@@ -150,6 +176,7 @@ export class ClusterUsage {
       return {
         ...node,
         days: days.get(node.id) ?? [],
+        list: namesOn(node.id),
         problem: (problems.get(node.id) ?? absence) || undefined,
       };
     });
@@ -170,22 +197,26 @@ function bodyOf(line: string, { day, holder }: Source): UsageBody {
   throw cannot(`read usage from node "${holder.name}"`, "failed", `a file is damaged; ${remedy}`);
 }
 
-/** Rounds the period of a query to hours, and limits it to the time for which usage is kept. */
-function periodOf({ sinceMs, untilMs }: UsageQuery, nowMs: number): Period {
+/**
+ * Rounds both ends of a query's period down to an hour, so that adjacent periods share no hour. A period without
+ * an end includes the current hour.
+ */
+function hoursOf(
+  { sinceMs, untilMs }: UsageQuery,
+  { nowMs, oldestMs }: { nowMs: number; oldestMs: number },
+): Period {
   const refusal = (reason: string) => cannot("show usage", "invalid", reason);
   if (![sinceMs, untilMs].every((ms) => ms >= 0 && ms <= MAX_TIME_MS)) {
     throw refusal("since_ms and until_ms must be times in milliseconds since 1970");
   }
-  const endMs = untilMs || nowMs + 1;
-  const end = new Date(endMs - 1);
-  const startMs = sinceMs || Date.UTC(end.getUTCFullYear(), end.getUTCMonth());
-  const oldestMs = startOf(nowMs - RETENTION_MS, HOUR_MS);
-  if (startMs >= endMs) throw refusal("the period must start before it ends");
+  if (sinceMs >= (untilMs || nowMs + 1)) throw refusal("the period must start before it ends");
+  const endMs = startOf(untilMs || nowMs + HOUR_MS, HOUR_MS);
   if (endMs <= oldestMs) {
     throw refusal("the period ended more than 90 days ago, and usage is kept for 90 days");
   }
+  const end = new Date(endMs - 1);
   return {
-    sinceMs: Math.max(startOf(startMs, HOUR_MS), oldestMs),
-    untilMs: Math.ceil(endMs / HOUR_MS) * HOUR_MS,
+    sinceMs: startOf(sinceMs || Date.UTC(end.getUTCFullYear(), end.getUTCMonth()), HOUR_MS),
+    untilMs: endMs,
   };
 }

@@ -16,6 +16,8 @@ import { type DayContent, dayKey, type UsageStore } from "./store.ts";
 const MAX_DAY_BYTES = 64 << 20;
 /** Timeout for sending the sums of one day, in milliseconds. */
 const SEND_MS = 60_000;
+/** How far the clocks of two nodes may differ and still count as right, in milliseconds. */
+const MAX_SKEW_MS = 60_000;
 /** Number of records that are verified before yielding to the event loop. */
 const VERIFIED_PER_TURN = 16;
 
@@ -29,6 +31,7 @@ export interface LocalUsage {
 export function copyService(
   nodeId: string,
   local: () => Promise<LocalUsage>,
+  nowMs: () => number = Date.now,
 ): ServiceImpl<typeof UsageCopyService> {
   return {
     async listDays({ refresh }) {
@@ -43,7 +46,9 @@ export function copyService(
     async store(parts) {
       const { store } = await local();
       const { day, ...content } = await receive(parts);
-      if (day.nodeId !== nodeId && isNewer(day, store.find(day))) await store.write(day, content);
+      if (day.nodeId !== nodeId && isNewer(day, store.find(day))) {
+        await store.write({ ...day, countedMs: credibleMs(day, { store, nowMs: nowMs() }) }, content);
+      }
       return {};
     },
   };
@@ -104,6 +109,19 @@ async function sendToFirst(
 /** Reports whether `day` is a later version than `other`. */
 export function isNewer(day: UsageDay, other: UsageDay | undefined): boolean {
   return other === undefined || day.writtenMs > other.writtenMs;
+}
+
+/**
+ * Returns until when a copy counts as complete. A node whose clock is ahead counts usage for hours that have not
+ * begun. If that node is lost, its gap starts at the last copy with a credible time.
+ */
+function credibleMs(
+  { nodeId, countedMs }: UsageDay,
+  { store, nowMs }: { store: UsageStore; nowMs: number },
+): number {
+  if (countedMs <= nowMs + MAX_SKEW_MS) return countedMs;
+  const earlier = store.days().filter((day) => day.nodeId === nodeId && day.countedMs <= nowMs + MAX_SKEW_MS);
+  return Math.max(0, ...earlier.map((day) => day.countedMs));
 }
 
 /** Collects the parts of one day. Throws `invalid` unless the day's node has signed each record. */

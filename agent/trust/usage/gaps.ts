@@ -1,7 +1,10 @@
 import { create } from "@bufbuild/protobuf";
 import { type UsageDay, type UsageGap, UsageGapSchema } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
+import type { NameList } from "./node_names.ts";
 import { DAY_MS, startOf } from "./record.ts";
 import type { Period } from "./totals.ts";
+
+const NOT_COUNTED = "its release did not count usage yet";
 
 /** What is known about a node whose usage belongs in a report. */
 export interface ReportedNode {
@@ -13,18 +16,43 @@ export interface ReportedNode {
   problem?: string;
   /** When the node was revoked or removed, in milliseconds since the epoch. */
   endedMs?: number;
+  list?: NameList;
 }
 
-/** Returns the times in a period, until `nowMs`, for which the sums of a node are missing. */
-export function gapsOf(node: ReportedNode, { period, nowMs }: { period: Period; nowMs: number }): UsageGap[] {
+export interface GapOptions {
+  period: Period;
+  nowMs: number;
+  /** Reports whether the report is about a name or pattern of a node's list. Absent in a report about all names. */
+  concerns?: (name: string, gap: UsageGap) => boolean;
+}
+
+/** Returns the times in a period, until `nowMs`, for which a node's sums of the report's names are missing. */
+export function gapsOf(node: ReportedNode, options: GapOptions): UsageGap[] {
+  const { list } = node;
+  const { concerns } = options;
+  return missingTimes(node, options).flatMap((gap) => {
+    if (list === undefined || gap.sinceMs < list.sinceMs || gap.reason === NOT_COUNTED) return gap;
+    const names = list.names.filter((name) => concerns?.(name, gap) ?? true);
+    return names.length > 0 || concerns === undefined ? { ...gap, names } : [];
+  });
+}
+
+/** Returns the part of a gap that lies in a period, as a list of one gap or none. */
+export function gapWithin(period: Period, gap: Period & Partial<Omit<UsageGap, "$typeName">>): UsageGap[] {
+  const sinceMs = Math.max(gap.sinceMs, period.sinceMs);
+  const untilMs = Math.min(gap.untilMs, period.untilMs);
+  return sinceMs < untilMs ? [create(UsageGapSchema, { ...gap, sinceMs, untilMs })] : [];
+}
+
+function missingTimes(node: ReportedNode, { period, nowMs }: GapOptions): UsageGap[] {
   const gaps: UsageGap[] = [];
-  const add = (fromMs: number, toMs: number, reason: string) => {
-    const sinceMs = Math.max(fromMs, period.sinceMs);
-    const untilMs = Math.min(toMs, period.untilMs, nowMs, node.endedMs ?? Infinity);
-    const last = gaps.at(-1);
-    if (sinceMs >= untilMs) return;
-    if (last?.untilMs === sinceMs && last.reason === reason) last.untilMs = untilMs;
-    else gaps.push(create(UsageGapSchema, { node: node.name, nodeId: node.id, sinceMs, untilMs, reason }));
+  const add = (sinceMs: number, toMs: number, reason: string) => {
+    const untilMs = Math.min(toMs, nowMs, node.endedMs ?? Infinity);
+    for (const gap of gapWithin(period, { node: node.name, nodeId: node.id, sinceMs, untilMs, reason })) {
+      const last = gaps.at(-1);
+      if (last?.untilMs === gap.sinceMs && last.reason === reason) last.untilMs = gap.untilMs;
+      else gaps.push(gap);
+    }
   };
   // Days in the future were written while the node's clock was wrong.
   const newest = node.days.filter(({ dayMs }) => dayMs <= nowMs).sort((a, b) =>
@@ -34,15 +62,15 @@ export function gapsOf(node: ReportedNode, { period, nowMs }: { period: Period; 
     if (node.problem !== undefined) add(0, Infinity, node.problem);
     return gaps;
   }
-  if (newest.wasUpgraded) add(0, newest.firstMs, "its release did not count usage yet");
+  if (newest.wasUpgraded) add(0, newest.firstMs, NOT_COUNTED);
   const days = new Map(node.days.map((day) => [day.dayMs, day]));
-  const newestDayMs = startOf(newest.writtenMs, DAY_MS);
   const firstDayMs = startOf(Math.max(period.sinceMs, newest.firstMs), DAY_MS);
-  for (let dayMs = firstDayMs; dayMs < Math.min(newestDayMs, period.untilMs); dayMs += DAY_MS) {
+  const endMs = Math.min(newest.countedMs, period.untilMs, nowMs);
+  for (let dayMs = firstDayMs; dayMs < endMs; dayMs += DAY_MS) {
     const day = days.get(dayMs);
     if (day !== undefined && day.writtenMs >= newest.writtenMs) continue;
-    const fromMs = Math.max(dayMs, newest.firstMs, day?.writtenMs ?? 0);
-    add(fromMs, dayMs + DAY_MS, "no node that responds has its sums");
+    const fromMs = Math.max(dayMs, newest.firstMs, day?.countedMs ?? 0);
+    add(fromMs, Math.min(dayMs + DAY_MS, endMs), "no node that responds has its sums");
   }
   const wasRemoved = newest.isLast && node.endedMs !== undefined;
   if (node.problem !== undefined && !wasRemoved) {

@@ -221,7 +221,14 @@ export class Meter {
         if (signed.size % SIGNED_PER_TURN === 0) await nextTurn();
       }
       const times = { dayMs, firstMs, writtenMs, countedMs: atMs - proofIntervalMs };
-      const day = create(UsageDaySchema, { nodeId, nodeName, ...times, wasUpgraded, isLast: this.#isLast });
+      const day = create(UsageDaySchema, {
+        nodeId,
+        nodeName,
+        ...times,
+        sumsByScope: true,
+        wasUpgraded,
+        isLast: this.#isLast,
+      });
       // The key may have been rotated meanwhile, and the newest identity covers all earlier keys.
       await store.write(day, { identity: canonicalJson(identityFields(identity)), records });
     }

@@ -29,8 +29,15 @@ import { ClusterUsage } from "./cluster_usage.ts";
 import { copyService, sendCopies } from "./copies.ts";
 import { exportUsage } from "./export.ts";
 import { Meter } from "./meter.ts";
+import { namesOn, NodeNames } from "./node_names.ts";
 import type { NameOwners } from "./owners.ts";
-import { measureTraffic, measureVolumes, nameOfWorkload, type UsageSources } from "./sources.ts";
+import {
+  measureTraffic,
+  measureVolumes,
+  nameOfWorkload,
+  presentNames,
+  type UsageSources,
+} from "./sources.ts";
 import { UsageStore } from "./store.ts";
 
 /** Name of the directory with the signed sums, in the data directory. */
@@ -54,13 +61,15 @@ export interface UsageOptions extends Omit<UsageSources, "log"> {
   owners: NameOwners;
 }
 
+type Local = { store: UsageStore; meter: Meter; names: NodeNames };
+
 /** Counts this node's usage, and serves the usage of the cluster. */
 export class NodeUsage implements Feature {
   readonly clientApis: readonly ClientApi[];
   readonly peerApis: readonly PeerApi[];
   readonly #node: NodeContext;
   readonly #options: UsageOptions & UsageSources;
-  readonly #local: Cached<{ store: UsageStore; meter: Meter }>;
+  readonly #local: Cached<Local>;
   readonly #closing = new AbortController();
   #loops: Loop[] = [];
 
@@ -82,6 +91,7 @@ export class NodeUsage implements Feature {
         enrolled.everyone.map((each) => ({ ...each, endedMs: records.get(DENIED_PREFIX + each.id)?.atMs })),
       client: (id) => id === nodeId ? own : network.client(UsageCopyService, id),
       owners,
+      namesOn: (id) => namesOn(records, id),
       nowMs: Date.now,
     });
     const slots = new Slots("calls for usage", MAX_USAGE_CALLS);
@@ -115,11 +125,22 @@ export class NodeUsage implements Feature {
     const options = { pauseMs: intervalMs, startsNow: true, onError, signal };
     this.#loops = [
       repeat(async () => {
-        const { store, meter } = await this.#local.get();
-        await store.sweep({ nowMs: Date.now(), uptimeMs: performance.now() });
-        await meter.save();
-        await this.#send(signal);
+        const { store, meter, names } = await this.#local.get();
+        await names.renew(Date.now() - this.#node.config.proofIntervalMs, async () => {
+          await names.add(await presentNames(sources));
+          await store.sweep({ nowMs: Date.now(), uptimeMs: performance.now() });
+          await meter.save();
+          return await this.#send(signal) || this.#options.cluster.core.nodes().length === 1;
+        });
       }, { ...options, pauseMs: MEASURES_PER_SEND * intervalMs }),
+      repeat(async () => {
+        const { names } = await this.#local.get();
+        presentNames(sources).then((present) => names.add(present)).catch(onError);
+        for await (const { id } of sources.manager.watch(signal)) {
+          const name = nameOfWorkload(sources, id);
+          if (name !== undefined) names.add([name]).catch(onError);
+        }
+      }, options),
       repeat(async () => await measureVolumes((await this.#local.get()).meter, sources), options),
       // The counters keep their totals, so reading each container need not delay the node's start.
       repeat(async () => await measureTraffic((await this.#local.get()).meter, sources), {
@@ -149,23 +170,25 @@ export class NodeUsage implements Feature {
     });
   }
 
-  async #open(): Promise<{ store: UsageStore; meter: Meter }> {
+  async #open(): Promise<Local> {
     const { config: { dataDir, nodeName, proofIntervalMs }, startedMs, log } = this.#node;
     const store = await UsageStore.open(`${dataDir}/${USAGE_DIR}`, { log });
+    const { cluster: { records }, owners, identity: { nodeId } } = this.#options;
+    const sinceMs = store.days().length === 0 ? 0 : startedMs - proofIntervalMs;
     const meter = await Meter.open({
       path: `${dataDir}/${USAGE_DIR}/meter.json`,
       identity: this.#options.identity,
       nodeName,
       logs: new ProofLogs({ dir: `${dataDir}/${PROOFS_DIR}`, log }),
       store,
-      owners: this.#options.owners,
+      owners,
       nameOf: (id) => nameOfWorkload(this.#options, id),
       proofIntervalMs,
       startedMs,
       nowMs: Date.now,
       log,
     });
-    return { store, meter };
+    return { store, meter, names: new NodeNames({ nodeId, records, owners, sinceMs }) };
   }
 
   async #send(signal: AbortSignal): Promise<boolean> {

@@ -14,7 +14,7 @@ import type { Meter } from "./meter.ts";
 import { usageName } from "./proof_cursor.ts";
 
 export interface UsageSources {
-  manager: Pick<WorkloadManager, "list" | "find" | "volumes">;
+  manager: Pick<WorkloadManager, "list" | "find" | "volumes" | "watch">;
   engine: Pick<ContainerEngine, "usage">;
   apps: { directories: { all(): ReadonlyMap<string, Pick<AppFolders, "claims">> } };
   log: Log;
@@ -41,13 +41,27 @@ export async function measureTraffic(meter: Meter, { manager, engine }: UsageSou
 /** Returns the names for which this node has a workload or a volume. */
 export async function presentNames(sources: UsageSources): Promise<string[]> {
   const workloads = sources.manager.list().map(({ id, spec }) => usageName(id, specObject(spec)));
-  return [...workloads, ...(await namedVolumes(sources)).map(({ name }) => name)];
+  return [...workloads, ...(await ownedVolumes(sources)).map(({ owner }) => owner)];
 }
 
 /** Returns the volumes whose primary is this node, each with the application or single workload that it belongs to. */
 export async function ownedVolumes(
   sources: Pick<UsageSources, "manager" | "apps">,
 ): Promise<(ListedVolume & { owner: string })[]> {
+  const { manager, apps } = sources;
+  const volumes = await manager.volumes();
+  const declared = new Map<string, string>();
+  for (const [application, { claims }] of volumes.length > 0 ? apps.directories.all() : []) {
+    for (const id of claims?.declaredVolumeIds ?? []) declared.set(id, application);
+  }
+  return volumes.map((volume) => {
+    const { id, name, workload } = volume;
+    const workloadId = workloadOfVolume(name);
+    const owner = workloadId === undefined
+      ? declared.get(id) ?? ownerByName(setAsideFrom(name) ?? name)
+      : nameOfWorkload(sources, workloadId) ?? usageName(workloadId, { name: workload });
+    return { ...volume, owner };
+  });
 }
 
 /** Counts the volumes whose primary is this node, whether or not a workload uses them. */
@@ -55,35 +69,10 @@ export async function measureVolumes(
   meter: Meter,
   sources: UsageSources & { signal: AbortSignal },
 ): Promise<void> {
-  await meter.countVolumes(await namedVolumes(sources), async (due) => {
-    const sizes = await readableSizes(due.flatMap(({ path }) => path ?? []), sources);
-    return due.map(({ path }) => path === undefined ? undefined : sizes.get(path));
-  });
-}
-
-/** Returns the volumes whose primary is this node, each with the name for which it is counted. */
-async function namedVolumes(sources: UsageSources): Promise<{ id: string; name: string; path?: string }[]> {
   const counted = (await ownedVolumes(sources)).map(({ id, owner, path }) => ({ id, name: owner, path }));
-  await meter.countVolumes(await namedVolumes(sources), async (due) => {
+  await meter.countVolumes(counted, async (due) => {
     const sizes = await readableSizes(due.flatMap(({ path }) => path ?? []), sources);
     return due.map(({ path }) => path === undefined ? undefined : sizes.get(path));
-  });
-}
-
-/** Returns the volumes whose primary is this node, each with the name for which it is counted. */
-async function namedVolumes(sources: UsageSources): Promise<{ id: string; name: string; path?: string }[]> {
-  const { manager, apps } = sources;
-  const volumes = await manager.volumes();
-  const declared = new Map<string, string>();
-  for (const [application, { claims }] of volumes.length > 0 ? apps.directories.all() : []) {
-    for (const id of claims?.declaredVolumeIds ?? []) declared.set(id, application);
-  }
-  return volumes.map(({ id, name, path, workload }) => {
-    const workloadId = workloadOfVolume(name);
-    const owner = workloadId === undefined
-      ? declared.get(id) ?? ownerByName(setAsideFrom(name) ?? name)
-      : nameOfWorkload(sources, workloadId) ?? usageName(workloadId, { name: workload });
-    return { id, name: owner, path };
   });
 }
 

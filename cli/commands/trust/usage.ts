@@ -8,7 +8,7 @@ import { gapText } from "../../../runtime/lib/wording/usage_text.ts";
 import { connectApi } from "../../client/mod.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatBytes, formatTable, printable } from "../../output/mod.ts";
+import { formatBytes, formatLines, formatTable } from "../../output/mod.ts";
 import { writeExport } from "./export_file.ts";
 
 export interface UsageOptions extends ClientOptions {
@@ -56,10 +56,7 @@ export function usageText(report: GetUsageResponse): string {
   const totals = rows.length > 0
     ? `Usage ${period}:\n${formatTable(header, rows)}`
     : `No usage is recorded ${period}.\n`;
-  const gaps = report.gaps.map((gap) =>
-    `${gapText({ ...gap, node: printable(gap.node), reason: printable(gap.reason) }, minute)}\n`
-  );
-  return totals + gaps.join("");
+  return totals + formatLines(report.gaps.map((gap) => gapText(gap, minute)));
 }
 
 /** Formats a time to the minute, in UTC. */

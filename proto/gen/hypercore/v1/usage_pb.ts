@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/usage.proto.
  */
 export const file_hypercore_v1_usage: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvdXNhZ2UucHJvdG8SDGh5cGVyY29yZS52MSIjChNFeHBvcnRVc2FnZVJlc3BvbnNlEgwKBGZpbGUYASABKAwiQwoPR2V0VXNhZ2VSZXF1ZXN0EgwKBG5hbWUYASABKAkSEAoIc2luY2VfbXMYAiABKAESEAoIdW50aWxfbXMYAyABKAEigAEKEEdldFVzYWdlUmVzcG9uc2USEAoIc2luY2VfbXMYASABKAESEAoIdW50aWxfbXMYAiABKAESIgoFdXNhZ2UYAyADKAsyEy5oeXBlcmNvcmUudjEuVXNhZ2USJAoEZ2FwcxgEIAMoCzIWLmh5cGVyY29yZS52MS5Vc2FnZUdhcCLEAQoFVXNhZ2USDAoEbmFtZRgBIAEoCRIWCg5vd25lZF9zaW5jZV9tcxgCIAEoARIXCg9ydW5uaW5nX3NlY29uZHMYAyABKAESEwoLY3B1X3NlY29uZHMYBCABKAESGAoQbWVtb3J5X2dpYl9ob3VycxgFIAEoARIYChB2b2x1bWVfZ2liX2hvdXJzGAYgASgBEhgKEG5ldHdvcmtfaW5fYnl0ZXMYByABKAESGQoRbmV0d29ya19vdXRfYnl0ZXMYCCABKAEiXQoIVXNhZ2VHYXASDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEhAKCHNpbmNlX21zGAMgASgBEhAKCHVudGlsX21zGAQgASgBEg4KBnJlYXNvbhgFIAEoCSKfAQoIVXNhZ2VEYXkSDwoHbm9kZV9pZBgBIAEoCRIRCglub2RlX25hbWUYAiABKAkSDgoGZGF5X21zGAMgASgBEhAKCGZpcnN0X21zGAQgASgBEhQKDHdhc191cGdyYWRlZBgFIAEoCBISCgp3cml0dGVuX21zGAYgASgBEg8KB2lzX2xhc3QYByABKAgSEgoKY291bnRlZF9tcxgIIAEoASInChRMaXN0VXNhZ2VEYXlzUmVxdWVzdBIPCgdyZWZyZXNoGAEgASgIImUKFUxpc3RVc2FnZURheXNSZXNwb25zZRIkCgRkYXlzGAEgAygLMhYuaHlwZXJjb3JlLnYxLlVzYWdlRGF5Eg8KB3Byb2JsZW0YAiABKAkSFQoNa2VlcHNfZnJvbV9tcxgDIAEoASJHChBSZWFkVXNhZ2VSZXF1ZXN0EiQKBGRheXMYASADKAsyFi5oeXBlcmNvcmUudjEuVXNhZ2VEYXkSDQoFbmFtZXMYAiABKAkiUwoJVXNhZ2VQYXJ0EiMKA2RheRgBIAEoCzIWLmh5cGVyY29yZS52MS5Vc2FnZURheRIQCghpZGVudGl0eRgCIAEoCRIPCgdyZWNvcmRzGAMgAygJIhQKElN0b3JlVXNhZ2VSZXNwb25zZTKgAQoMVXNhZ2VTZXJ2aWNlEkQKA0dldBIdLmh5cGVyY29yZS52MS5HZXRVc2FnZVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuR2V0VXNhZ2VSZXNwb25zZRJKCgZFeHBvcnQSHS5oeXBlcmNvcmUudjEuR2V0VXNhZ2VSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkV4cG9ydFVzYWdlUmVzcG9uc2Uy8AEKEFVzYWdlQ29weVNlcnZpY2USUwoITGlzdERheXMSIi5oeXBlcmNvcmUudjEuTGlzdFVzYWdlRGF5c1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuTGlzdFVzYWdlRGF5c1Jlc3BvbnNlEkEKBFJlYWQSHi5oeXBlcmNvcmUudjEuUmVhZFVzYWdlUmVxdWVzdBoXLmh5cGVyY29yZS52MS5Vc2FnZVBhcnQwARJECgVTdG9yZRIXLmh5cGVyY29yZS52MS5Vc2FnZVBhcnQaIC5oeXBlcmNvcmUudjEuU3RvcmVVc2FnZVJlc3BvbnNlKAFiBnByb3RvMw");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvdXNhZ2UucHJvdG8SDGh5cGVyY29yZS52MSIjChNFeHBvcnRVc2FnZVJlc3BvbnNlEgwKBGZpbGUYASABKAwiQwoPR2V0VXNhZ2VSZXF1ZXN0EgwKBG5hbWUYASABKAkSEAoIc2luY2VfbXMYAiABKAESEAoIdW50aWxfbXMYAyABKAEigAEKEEdldFVzYWdlUmVzcG9uc2USEAoIc2luY2VfbXMYASABKAESEAoIdW50aWxfbXMYAiABKAESIgoFdXNhZ2UYAyADKAsyEy5oeXBlcmNvcmUudjEuVXNhZ2USJAoEZ2FwcxgEIAMoCzIWLmh5cGVyY29yZS52MS5Vc2FnZUdhcCLEAQoFVXNhZ2USDAoEbmFtZRgBIAEoCRIWCg5vd25lZF9zaW5jZV9tcxgCIAEoARIXCg9ydW5uaW5nX3NlY29uZHMYAyABKAESEwoLY3B1X3NlY29uZHMYBCABKAESGAoQbWVtb3J5X2dpYl9ob3VycxgFIAEoARIYChB2b2x1bWVfZ2liX2hvdXJzGAYgASgBEhgKEG5ldHdvcmtfaW5fYnl0ZXMYByABKAESGQoRbmV0d29ya19vdXRfYnl0ZXMYCCABKAEibAoIVXNhZ2VHYXASDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEhAKCHNpbmNlX21zGAMgASgBEhAKCHVudGlsX21zGAQgASgBEg4KBnJlYXNvbhgFIAEoCRINCgVuYW1lcxgGIAMoCSK2AQoIVXNhZ2VEYXkSDwoHbm9kZV9pZBgBIAEoCRIRCglub2RlX25hbWUYAiABKAkSDgoGZGF5X21zGAMgASgBEhAKCGZpcnN0X21zGAQgASgBEhQKDHdhc191cGdyYWRlZBgFIAEoCBISCgp3cml0dGVuX21zGAYgASgBEg8KB2lzX2xhc3QYByABKAgSEgoKY291bnRlZF9tcxgIIAEoARIVCg1zdW1zX2J5X3Njb3BlGAkgASgIIicKFExpc3RVc2FnZURheXNSZXF1ZXN0Eg8KB3JlZnJlc2gYASABKAgiZQoVTGlzdFVzYWdlRGF5c1Jlc3BvbnNlEiQKBGRheXMYASADKAsyFi5oeXBlcmNvcmUudjEuVXNhZ2VEYXkSDwoHcHJvYmxlbRgCIAEoCRIVCg1rZWVwc19mcm9tX21zGAMgASgBIkcKEFJlYWRVc2FnZVJlcXVlc3QSJAoEZGF5cxgBIAMoCzIWLmh5cGVyY29yZS52MS5Vc2FnZURheRINCgVuYW1lcxgCIAEoCSJTCglVc2FnZVBhcnQSIwoDZGF5GAEgASgLMhYuaHlwZXJjb3JlLnYxLlVzYWdlRGF5EhAKCGlkZW50aXR5GAIgASgJEg8KB3JlY29yZHMYAyADKAkiFAoSU3RvcmVVc2FnZVJlc3BvbnNlMqABCgxVc2FnZVNlcnZpY2USRAoDR2V0Eh0uaHlwZXJjb3JlLnYxLkdldFVzYWdlUmVxdWVzdBoeLmh5cGVyY29yZS52MS5HZXRVc2FnZVJlc3BvbnNlEkoKBkV4cG9ydBIdLmh5cGVyY29yZS52MS5HZXRVc2FnZVJlcXVlc3QaIS5oeXBlcmNvcmUudjEuRXhwb3J0VXNhZ2VSZXNwb25zZTLwAQoQVXNhZ2VDb3B5U2VydmljZRJTCghMaXN0RGF5cxIiLmh5cGVyY29yZS52MS5MaXN0VXNhZ2VEYXlzUmVxdWVzdBojLmh5cGVyY29yZS52MS5MaXN0VXNhZ2VEYXlzUmVzcG9uc2USQQoEUmVhZBIeLmh5cGVyY29yZS52MS5SZWFkVXNhZ2VSZXF1ZXN0GhcuaHlwZXJjb3JlLnYxLlVzYWdlUGFydDABEkQKBVN0b3JlEhcuaHlwZXJjb3JlLnYxLlVzYWdlUGFydBogLmh5cGVyY29yZS52MS5TdG9yZVVzYWdlUmVzcG9uc2UoAWIGcHJvdG8z");
 
 /**
  * @generated from message hypercore.v1.ExportUsageResponse
@@ -52,7 +52,8 @@ export type GetUsageRequest = Message<"hypercore.v1.GetUsageRequest"> & {
   sinceMs: number;
 
   /**
-   * End of the period, in milliseconds since the epoch. It is rounded up to an hour. Zero means now.
+   * End of the period, in milliseconds since the epoch. It is also rounded down to an hour, so adjacent periods
+   * add up. Zero means the end of the current hour.
    *
    * @generated from field: double until_ms = 3;
    */
@@ -71,7 +72,8 @@ export const GetUsageRequestSchema: GenMessage<GetUsageRequest> = /*@__PURE__*/
  */
 export type GetUsageResponse = Message<"hypercore.v1.GetUsageResponse"> & {
   /**
-   * The period after rounding, in milliseconds since the epoch. It starts at most 90 days ago.
+   * The period after rounding, in milliseconds since the epoch. It starts at most 90 days ago, and
+   * the time before that is a gap.
    *
    * @generated from field: double since_ms = 1;
    */
@@ -90,7 +92,7 @@ export type GetUsageResponse = Message<"hypercore.v1.GetUsageResponse"> & {
   usage: Usage[];
 
   /**
-   * The times for which the sums of a node are missing. The totals are complete if there are none.
+   * The times for which sums of the requested names are missing. The totals are complete if there are none.
    *
    * @generated from field: repeated hypercore.v1.UsageGap gaps = 4;
    */
@@ -111,7 +113,8 @@ export const GetUsageResponseSchema: GenMessage<GetUsageResponse> = /*@__PURE__*
  */
 export type Usage = Message<"hypercore.v1.Usage"> & {
   /**
-   * Name of the application or workload. A workload without a name is listed by its id.
+   * Name of the application or workload. A workload without a name is listed by its id. Names beyond a node's
+   * limit for one day are added up under the pattern of their scope, such as "acme-*", or else as "(others)".
    *
    * @generated from field: string name = 1;
    */
@@ -172,7 +175,7 @@ export const UsageSchema: GenMessage<Usage> = /*@__PURE__*/
  */
 export type UsageGap = Message<"hypercore.v1.UsageGap"> & {
   /**
-   * Name of the node whose sums are missing.
+   * Name of the node whose sums are missing. Empty if those of the whole cluster are missing.
    *
    * @generated from field: string node = 1;
    */
@@ -199,6 +202,14 @@ export type UsageGap = Message<"hypercore.v1.UsageGap"> & {
    * @generated from field: string reason = 5;
    */
   reason: string;
+
+  /**
+   * The requested names that were on the node. A pattern such as "acme-*" stands for many names. If the list is
+   * empty, the gap may concern any name.
+   *
+   * @generated from field: repeated string names = 6;
+   */
+  names: string[];
 };
 
 /**
@@ -246,7 +257,7 @@ export type UsageDay = Message<"hypercore.v1.UsageDay"> & {
   wasUpgraded: boolean;
 
   /**
-   * When the node wrote the sums. A later version of a day replaces an earlier one.
+   * The version of the sums, which replaces lower ones. It is the time of writing, unless the clock was set back.
    *
    * @generated from field: double written_ms = 6;
    */
@@ -265,6 +276,13 @@ export type UsageDay = Message<"hypercore.v1.UsageDay"> & {
    * @generated from field: double counted_ms = 8;
    */
   countedMs: number;
+
+  /**
+   * Whether the record "(others)" is only about names that are in no scope. False for release 0.6.0.
+   *
+   * @generated from field: bool sums_by_scope = 9;
+   */
+  sumsByScope: boolean;
 };
 
 /**
