@@ -14,6 +14,11 @@ export function scopeCovers(scope: string, name: string): boolean {
   );
 }
 
+/** Reports whether `outer` includes all names of `inner`. An empty `inner` has no limit, so no scope contains it. */
+export function scopeContains(outer: string, inner: string): boolean {
+  return inner.split(",").every((pattern) => scopeCovers(outer, pattern));
+}
+
 /** Reports whether two scopes have a name in common. */
 export function scopesOverlap(a: string, b: string): boolean {
   return patternsIn(a, b).length > 0 || patternsIn(b, a).length > 0;

@@ -1617,6 +1617,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "hypercore.v1.OffsiteNodeService.DeleteApplication": "Makes the callee, which coordinates the offsite backups, delete a purged application's data from every\noffsite backup.",
   "hypercore.v1.DeleteOffsiteApplicationRequest.volume_ids": "Ids of the application's volumes whose names do not begin with the application's name.",
   "hypercore.v1.DeleteOffsiteApplicationRequest.kept_volumes": "Names of the volumes that stay in the offsite backups, because they still exist in the cluster.\n`kept_secrets` lists the secrets that stay for the same reason.",
+  "hypercore.v1.DeleteOffsiteApplicationRequest.scope": "Replaces `application` in the purge of a scope. The call then deletes the volumes in `volume_ids`, and all\nrecords, workloads and builds of the scope, except for `kept_secrets` and the builds in `kept_repositories`.",
   "hypercore.v1.OffsiteTarget": "A restic repository, and the credentials for it.",
   "hypercore.v1.OffsiteTarget.url": "An absolute path, or a restic repository address that begins with \"s3:\", \"sftp:\" or \"rest:\". Never\ncontains a password.",
   "hypercore.v1.OffsiteTarget.credentials": "Environment variables for restic, such as AWS_ACCESS_KEY_ID.",

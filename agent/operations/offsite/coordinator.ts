@@ -169,7 +169,7 @@ export class Coordinator implements AsyncDisposable {
    */
   async deleteApplication(deletion: Deletion, signal: AbortSignal): Promise<void> {
     const { dir, resticProcesses, offsiteRecords } = this.#options;
-    const action = `delete the offsite backups of "${deletion.application}"`;
+    const action = `delete the offsite backups of "${deletion.scope || deletion.application}"`;
     using scope = new AbortScope([signal, this.#closing.signal]);
     await this.#lock.run("", async () => {
       offsiteRecords.requireConfirmed(action);

@@ -1,26 +1,35 @@
 /**
- * Deletes an application from the offsite backups. Each backup covers the whole cluster, and has a
+ * Deletes an application or a scope from the offsite backups. Each backup covers the whole cluster, and has a
  * description that lists the volumes and records in it. The deletion rewrites that description without the
  * application, so the backup can still restore all other applications.
  *
  * @module
  */
-import { fromBinary } from "@bufbuild/protobuf";
-import type {
-  DeleteOffsiteApplicationRequest,
-  SavedCluster,
-  SavedRecord,
+import { equals, fromBinary } from "@bufbuild/protobuf";
+import {
+  type DeleteOffsiteApplicationRequest,
+  type SavedCluster,
+  SavedClusterSchema,
+  type SavedImage,
+  type SavedRecord,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { ScheduleRecordSchema } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
-import { isNamedAfter, setAsideFrom } from "../../../runtime/volumes/names.ts";
+import { ScopeRulesSchema, TokenRecordSchema } from "../../../proto/gen/hypercore/v1/token_pb.ts";
+import { isNamedAfter, ownerOfResource, setAsideFrom } from "../../../runtime/volumes/names.ts";
 import { isScheduleOf } from "../../apps/inventory/other_users.ts";
+import { SCOPE_PREFIX } from "../../cluster/secrets/scope_records.ts";
+import { TOKEN_PREFIX } from "../../cluster/secrets/token_records.ts";
+import { scopeContains, scopeCovers } from "../../spec/scope_names.ts";
 import { secretNameOf } from "../../spec/secrets.ts";
-import { isRecordOf } from "./saved_records.ts";
+import { repositoryIn } from "../../storage/images/built_images.ts";
+import { applicationOf } from "./saved_records.ts";
 import { backupsIn, tagOf } from "./snapshots.ts";
 import type { TargetRepository } from "./target_repository.ts";
 
 /** Which of an application's data to delete from the offsite backups. */
-export type Deletion = Omit<DeleteOffsiteApplicationRequest, "$typeName">;
+export type Deletion =
+  & Omit<DeleteOffsiteApplicationRequest, "$typeName" | "scope" | "keptRepositories">
+  & Partial<Pick<DeleteOffsiteApplicationRequest, "scope" | "keptRepositories">>;
 
 /**
  * Performs a deletion on the node that coordinates the offsite backups. Throws the errors of the offsite
@@ -36,6 +45,7 @@ export async function deleteFromBackups(repository: TargetRepository, deletion: 
   );
   const deletedIds = new Set(deleted.map((snapshot) => tagOf(snapshot, "id")));
   const replaced: string[] = [];
+  const [formerImages, keptImages] = [new Set<string>(), new Set<string>()];
   // Each backup has a snapshot that describes it, which must be rewritten without the deleted data. If an
   // earlier deletion was interrupted, a backup has two descriptions with the same label: the old one and the
   // rewritten one. So group them by label. Writing a third would count as an additional backup, and make the
@@ -44,32 +54,74 @@ export async function deleteFromBackups(repository: TargetRepository, deletion: 
     const outdated: { id: string; after: SavedCluster }[] = [];
     for (const { id } of backups) {
       const before = await repository.readCluster(id);
-      const after = withoutApplication(before, deletion);
-      if (after.volumes.length < before.volumes.length || after.records.length < before.records.length) {
-        outdated.push({ id, after });
-      }
+      const after = withoutDeleted(before, deletion);
+      for (const { snapshot } of before.images) formerImages.add(snapshot);
+      for (const { snapshot } of after.images) keptImages.add(snapshot);
+      if (!equals(SavedClusterSchema, before, after)) outdated.push({ id, after });
     }
     replaced.push(...outdated.map(({ id }) => id));
     if (outdated.length < backups.length) continue;
     const { tags } = snapshots.find(({ id }) => id === outdated[0].id)!;
-    await repository.writeCluster(
-      outdated[0].after,
-      tags.filter((tag) => !deletedIds.has(/^data=(.+)@/.exec(tag)?.[1] ?? "")),
-    );
+    const { after } = outdated[0];
+    const isOutdated = (tag: string) =>
+      tag.startsWith("needs=")
+        ? !after.images.some(({ snapshot }) => `needs=${snapshot}`.startsWith(tag))
+        : deletedIds.has(/^data=(.+)@/.exec(tag)?.[1] ?? "");
+    await repository.writeCluster(after, tags.filter((tag) => !isOutdated(tag)));
   }
   // Remove the backups' old manifests before the application's volume snapshots, so that an interruption
   // leaves no backup that lists missing volumes.
   await repository.forget(replaced);
-  await repository.forget(deleted.map(({ id }) => id));
+  const deletedImages = snapshots.filter(({ id }) => formerImages.has(id) && !keptImages.has(id));
+  await repository.forget([...deleted, ...deletedImages].map(({ id }) => id));
   await repository.prune();
 }
 
-function withoutApplication(saved: SavedCluster, deletion: Deletion): SavedCluster {
+function withoutDeleted(saved: SavedCluster, deletion: Deletion): SavedCluster {
+  const volumes = saved.volumes.filter((volume) => !isDeletedVolume(volume, deletion));
+  const { scope, keptSecrets, keptRepositories = [] } = deletion;
+  if (!scope) {
+    return {
+      ...saved,
+      volumes,
+      records: saved.records.filter((record) => !isDeletedRecord(record, deletion)),
+    };
+  }
   return {
     ...saved,
-    volumes: saved.volumes.filter((volume) => !isDeletedVolume(volume, deletion)),
-    records: saved.records.filter((record) => !isDeletedRecord(record, deletion)),
+    volumes,
+    records: saved.records.filter((record) => !isRecordIn(scope, record, keptSecrets)),
+    workloads: saved.workloads.filter(({ request }) => !scopeCovers(scope, request?.name ?? "")),
+    images: saved.images.flatMap((image) => withoutBuilds(image, { scope, keptRepositories })),
   };
+}
+
+/** Returns an image without its names among a scope's builds; nothing if it has no other name. */
+function withoutBuilds(
+  image: SavedImage,
+  { scope, keptRepositories }: { scope: string; keptRepositories: readonly string[] },
+): SavedImage[] {
+  const names = image.names.filter((name) => {
+    const repository = repositoryIn(scope, name);
+    return repository === undefined || keptRepositories.includes(repository);
+  });
+  return names.length === 0 && image.names.length > 0 ? [] : [{ ...image, names }];
+}
+
+function isRecordIn(scope: string, record: SavedRecord, keptSecrets: readonly string[]): boolean {
+  const { key, value } = record;
+  const secret = secretNameOf(key);
+  if (secret !== undefined) {
+    return scopeCovers(scope, ownerOfResource(secret)) && !keptSecrets.includes(secret);
+  }
+  if (key.startsWith(SCOPE_PREFIX)) return scopeContains(scope, fromBinary(ScopeRulesSchema, value).scope);
+  if (key.startsWith(TOKEN_PREFIX)) {
+    return scopeContains(scope, fromBinary(TokenRecordSchema, value).token?.scope ?? "");
+  }
+  const name = key.startsWith("schedule/")
+    ? fromBinary(ScheduleRecordSchema, value).request?.name
+    : applicationOf(record);
+  return scopeCovers(scope, name ?? "");
 }
 
 function isDeletedVolume(
@@ -87,5 +139,5 @@ function isDeletedRecord(record: SavedRecord, { application, keptSecrets, keptVo
     const { request } = fromBinary(ScheduleRecordSchema, record.value);
     return isScheduleOf(request!, { application, externalVolumes: keptVolumes });
   }
-  return isRecordOf(application, record);
+  return applicationOf(record) === application;
 }

@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
-import { create } from "@bufbuild/protobuf";
+import { create, toBinary } from "@bufbuild/protobuf";
 import { type SavedCluster, SavedClusterSchema } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { ScheduleRecordSchema } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
+import { ScopeRulesSchema, TokenRecordSchema } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { deleteFromBackups } from "./deletion.ts";
 import type { TargetRepository } from "./target_repository.ts";
@@ -30,4 +32,63 @@ Deno.test("a repeated offsite deletion leaves one description of each backup", a
 
   const names = [...descriptions.values()].map(({ volumes }) => volumes.map(({ name }) => name));
   assert.deepEqual(names, [["wiki_db"]]);
+});
+
+Deno.test("the deletion of a scope leaves nothing of it to recover, and all of the others", async () => {
+  const objectsOf = (owner: string, scope: string) => ({
+    records: [
+      { key: `app/${owner}` },
+      { key: `app-revision/${owner}/1` },
+      { key: `secret/${owner}_key` },
+      { key: `scope/${owner}`, value: toBinary(ScopeRulesSchema, create(ScopeRulesSchema, { scope })) },
+      {
+        key: `api-token/${owner}`,
+        value: toBinary(TokenRecordSchema, create(TokenRecordSchema, { token: { scope } })),
+      },
+      {
+        key: `schedule/${owner}`,
+        value: toBinary(ScheduleRecordSchema, create(ScheduleRecordSchema, { request: { name: owner } })),
+      },
+    ],
+    workloads: [{ id: owner, request: { name: owner } }],
+    images: [{ snapshot: `${owner}-image`, names: [`hypercore.internal/${owner}/web:latest`] }],
+  });
+  const describe = (...parts: Partial<ReturnType<typeof objectsOf>>[]) =>
+    create(SavedClusterSchema, {
+      records: parts.flatMap(({ records = [] }) => records),
+      workloads: parts.flatMap(({ workloads = [] }) => workloads),
+      images: parts.flatMap(({ images = [] }) => images),
+    });
+  const others = [
+    objectsOf("acme", "acme,acme-*"),
+    objectsOf("owner", ""),
+    {
+      records: [{ key: "secret/acme-db_shared" }, { key: "port-access/80" }, { key: "setting/a" }],
+      workloads: [{ id: "unnamed", request: { name: "" } }],
+      images: [{ snapshot: "used", names: ["hypercore.internal/acme-db/used:latest"] }],
+    },
+  ];
+  const tags = ["cluster", "backup=1.1", "at=1", "needs=owner-im"];
+  const written: unknown[] = [];
+  const forgotten: string[] = [];
+  const images = ["acme-db-image", "owner-image", "used"].map((id) => ({ id, tags: ["image=1"] }));
+  const repository = fake<TargetRepository>({
+    list: () => Promise.resolve([{ id: "first", tags: [...tags, "needs=acme-db-"] }, ...images]),
+    readCluster: () => Promise.resolve(describe(objectsOf("acme-db", "acme-*"), ...others)),
+    writeCluster: (...args: unknown[]) => Promise.resolve(written.push(args)),
+    forget: (ids: readonly string[]) => Promise.resolve(void forgotten.push(...ids)),
+    prune: () => Promise.resolve(),
+  });
+
+  await deleteFromBackups(repository, {
+    application: "",
+    scope: "acme-*",
+    volumeIds: [],
+    keptVolumes: [],
+    keptSecrets: ["acme-db_shared"],
+    keptRepositories: ["hypercore.internal/acme-db/used"],
+  });
+
+  assert.deepEqual(written, [[describe(...others), tags]]);
+  assert.deepEqual(forgotten, ["first", "acme-db-image"]);
 });

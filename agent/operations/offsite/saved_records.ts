@@ -91,12 +91,13 @@ export function applicationOfRoot(
 }
 
 /**
- * Returns whether a record in a backup belongs to an application. Secrets and schedules do not count, because
- * their keys are independent of applications.
+ * Returns the application or single workload to which a record in a backup belongs. Secrets and schedules have none,
+ * because their keys are independent of applications.
  */
-export function isRecordOf(application: string, { key, value }: SavedRecord): boolean {
-  if (key.startsWith(PORT_ACCESS_PREFIX)) return fromBinary(PortAccessSchema, value).owner === application;
-  return applicationInKey(key) === application;
+export function applicationOf({ key, value }: SavedRecord): string | undefined {
+  return key.startsWith(PORT_ACCESS_PREFIX)
+    ? fromBinary(PortAccessSchema, value).owner
+    : applicationInKey(key);
 }
 
 /**

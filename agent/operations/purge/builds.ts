@@ -1,7 +1,6 @@
 /** Finds the builds that a purge deletes. */
 
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { isBuilt, parseReference, repositoryOf } from "../../../runtime/image/reference.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { AppStore } from "../../apps/store/app_store.ts";
 import { variantsOf } from "../../apps/volumes/app_volumes.ts";
@@ -9,7 +8,7 @@ import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts"
 import { imagesOf } from "../../spec/mounted_images.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 import { scopeCovers } from "../../spec/scope_names.ts";
-import { ownerOfImage } from "../../storage/images/built_images.ts";
+import { repositoryIn } from "../../storage/images/built_images.ts";
 import type { ImageRecords } from "../../storage/images/image_records.ts";
 
 export interface BuildSources {
@@ -48,11 +47,4 @@ export function buildsOf(
     return repository === undefined ? [] : { name, isUsed: used.has(repository) };
   });
   return { recorded, used: [...used] };
-}
-
-/** Returns the repository of an image that was built for an application in a scope; undefined for other images. */
-export function repositoryIn(scope: string, image: string): string | undefined {
-  if (!isBuilt(image)) return undefined;
-  const reference = parseReference(image);
-  return scopeCovers(scope, ownerOfImage(reference) ?? "") ? repositoryOf(reference) : undefined;
 }

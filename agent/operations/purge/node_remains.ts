@@ -10,7 +10,7 @@ import { ownersOfWorkload } from "../../apps/inventory/namesakes.ts";
 import { adviseNodeLost } from "../../spec/advice.ts";
 import { scopeCovers } from "../../spec/scope_names.ts";
 import type { Images } from "../../storage/images/images.ts";
-import { repositoryIn } from "./builds.ts";
+import { repositoryIn } from "../../storage/images/built_images.ts";
 
 export interface NodeRemainsOptions {
   nodeId: string;

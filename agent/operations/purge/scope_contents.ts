@@ -14,7 +14,7 @@ import { OtherUsers } from "../../apps/inventory/other_users.ts";
 import type { Apps } from "../../apps/mod.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
-import { scopeCovers, scopesOverlap } from "../../spec/scope_names.ts";
+import { scopeContains, scopeCovers, scopesOverlap } from "../../spec/scope_names.ts";
 import type { ImageRecords } from "../../storage/images/image_records.ts";
 import type { Registers } from "../../storage/volumes/registers.ts";
 import { buildsOf } from "./builds.ts";
@@ -122,7 +122,7 @@ export function scopeContents(scope: string, sources: ContentSources): ScopeCont
   return {
     tokens: tokens.filter((each) => scopesOverlap(each.scope, scope)),
     scopes: storedScopes(sources.records).map((each) => each.scope).filter((each) =>
-      each.split(",").every(covers)
+      scopeContains(scope, each)
     ),
     names,
     workloads: [...workloads.values()],

@@ -10,12 +10,13 @@ import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
 import { ownerOfResource } from "../../../runtime/volumes/names.ts";
+import { requireUpgraded, SCOPE_RULES_LEVEL } from "../../cluster/core/upgrades.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
 import { scopeRecordKey } from "../../cluster/secrets/scope_records.ts";
 import { clientName, principalOf } from "../../rpc/principal.ts";
 import type { Apps } from "../../apps/mod.ts";
 import { isWorkloadName } from "../../spec/mod.ts";
-import { hasScopeSyntax, scopeKey } from "../../spec/scope_names.ts";
+import { hasScopeSyntax, scopeCovers, scopeKey } from "../../spec/scope_names.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
 import type { OffsiteBackups } from "../../storage/backups/restorer.ts";
 import { buildsOf } from "./builds.ts";
@@ -174,7 +175,7 @@ export class ScopePurge {
   }
 
   async #deleteOffsite({ names, volumes, owns, usersOf }: ScopeContents): Promise<void> {
-    const { offsite, registers, deleteOffsite, signal } = this.#options;
+    const { core, offsite, registers, secrets, deleteOffsite, signal } = this.#options;
     const backups = await offsite.listBackups(signal);
     const saved = new Map(backups.flatMap((each) => each.volumes).map((each) => [each.id, each]));
     const own = [...saved.values()].filter(({ id, name }) =>
@@ -187,10 +188,16 @@ export class ScopePurge {
       if (obstacle === undefined) volumeIds.push(volume.id);
       else this.#problems.push(`The offsite backups of ${volume.name} stay, because ${obstacle}.`);
     }
-    if (volumeIds.length > 0) {
-      await deleteOffsite({ application: "", volumeIds, keptVolumes: [], keptSecrets: [] }, signal);
-    }
+    const scope = this.#scope;
+    const keptSecrets = secrets.list().map(({ name }) => name).filter((name) =>
+      scopeCovers(scope, ownerOfResource(name))
+    );
+    const kept = { keptVolumes: [], keptSecrets, keptRepositories: buildsOf(scope, this.#options).used };
+    await deleteOffsite({ application: "", scope, volumeIds, ...kept }, signal);
     for (const name of names) await this.#purge(name, { offsite: true });
+    // Release 0.6.0 ignores the field `scope`.
+    const action = "delete the scope's tokens and single workloads from the offsite backups";
+    requireUpgraded(core, { action, feature: "that", level: SCOPE_RULES_LEVEL });
   }
 
   /** Purges the records of an application, and the given parts of it. */
