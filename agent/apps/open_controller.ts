@@ -26,7 +26,7 @@ export function openController(
   const { config, config: { nodeName }, nodeId, log } = node;
   const { identity, cluster, workloads: { manager } } = options;
   const { core, driver, states, events, recordSync, network, signal, members: { enrolled } } = cluster;
-  const { placement: { local, placer }, moves: { operations: moves } } = options.scheduling;
+  const { placement: { local, placer, limits }, moves: { operations: moves } } = options.scheduling;
   const { store, appVolumes, workloadCalls, appStates, garbage } = options.parts;
   const volumeRecords = options.storage.registers.records;
   const appsView = new LiveAppsView({
@@ -37,6 +37,7 @@ export function openController(
     enrolled,
     volumeRecords,
     recordSync,
+    limits,
     isMachineUp: (id) => options.tunnel ? !options.tunnel.isCutOff(id) : core.agentlessProxy(id).isUp,
   });
   const changes = appChanges(node, { ...options, appsView });
@@ -51,6 +52,7 @@ export function openController(
       appVolumes,
       homes: volumeRecords.homes,
       placer,
+      limits,
       checkReplacement: (replacement) =>
         checkReplacement({ nodeId, local, network, identity, log }, replacement),
       control: (instance, call): Promise<void> => replicaStops.control(instance, { ...call, signal }),

@@ -113,6 +113,7 @@ function cpuMs(store: AppStore, nodes: number): number {
     store,
     core,
     recordSync: { isBehind: false },
+    limits: { shortage: () => undefined },
   };
   const newView = () => new LiveAppsView(parts as never);
   // A view keeps its ranking of the nodes for a shorter time than that between two sweeps.

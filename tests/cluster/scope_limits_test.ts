@@ -4,6 +4,7 @@ import { runCli } from "../../cli/testing/run_cli.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
+import { repeat } from "../../runtime/lib/repeat.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { clientOf, fakeMachine, startNodes, type TestNode } from "./nodes.ts";
@@ -87,6 +88,45 @@ Deno.test("the limits of a token hold for its whole scope, on every node", async
     assert.deepEqual(codes, Array(4).fill(Code.ResourceExhausted));
     await awaitUse(2);
     for (const result of results) if (result.status === "fulfilled") await cli(`remove ${result.value}`);
+    await awaitUse(0);
+  });
+
+  await t.step(
+    "a slow start delays no other, counts on all nodes, and frees its share when it fails",
+    async () => {
+      const { placer } = n1.running.placement;
+      const [reached, stalled] = [Promise.withResolvers<void>(), Promise.withResolvers<never>()];
+      const { place } = placer;
+      placer.place = () => {
+        placer.place = place;
+        reached.resolve();
+        return stalled.promise;
+      };
+      const slow = assert.rejects(spawn("acme-slow", n1));
+      await reached.promise;
+      await spawn("acme-quick", n2);
+      for (const node of nodes) await assert.rejects(spawn("acme-third", node), EXHAUSTED);
+      stalled.reject(new Error("the registry is down"));
+      await slow;
+      await spawn("acme-third", n3);
+      await cli("remove acme-quick acme-third");
+      await awaitUse(0);
+    },
+  );
+
+  await t.step("updates through different nodes together exceed the limit by one replica", async () => {
+    await Promise.all([deploy("acme-x", {}), deploy("acme-y", {})]);
+    const count = () =>
+      nodes.flatMap(({ running }) => running.cluster.core.list().filter(({ isSelf }) => isSelf)).length;
+    let most = 0;
+    using _watch = repeat(() => void (most = Math.max(most, count())), { pauseMs: 10 });
+    const update = { template: { ...WEB, imageRef: "web:2" }, startFirst: true };
+    await Promise.all([
+      deploy("acme-x", update, { node: n2 }),
+      deploy("acme-y", update, { node: n3 }),
+    ]);
+    assert.equal(most, 3);
+    for (const name of ["acme-x", "acme-y"]) await cli(`remove ${name}`);
     await awaitUse(0);
   });
 

@@ -1,3 +1,4 @@
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppRecord, AppRevision, AppRollout } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
@@ -16,7 +17,7 @@ import {
 } from "./limits.ts";
 import { begin, nextSteps, removalSteps, stillIsolated } from "./next_steps.ts";
 import { keptReplicas, partialRevision } from "./partial_revision.ts";
-import type { AppStep, Situation } from "./situation.ts";
+import type { AppStep, Shortage, Situation } from "./situation.ts";
 
 /**
  * Version of a record: its writer and Lamport timestamp (`counter`). `atMs` is the time of the write by the writer's clock, in
@@ -51,6 +52,11 @@ export interface AppsView {
   absentPrimary: Situation["absentPrimary"];
   absentNodes: Situation["absentNodes"];
   declaredBy: Situation["declaredBy"];
+  /** See {@linkcode Situation.shortage}. Absent if no scope has limits. */
+  shortage?(
+    application: string,
+    starts: readonly { id: string; request: VmSpawnRequest }[],
+  ): Shortage | undefined;
   /** Returns this node's rank among the live nodes that can control an application; 0 is the first choice. */
   rank(application: string): number;
   /** Whether this node is up to date with the records and states of the other members. */
@@ -259,6 +265,11 @@ export class AppsCore {
       absentPrimary: (volumes) => view.absentPrimary(volumes),
       absentNodes: () => view.absentNodes(),
       declaredBy: (slotId) => view.declaredBy(slotId),
+      shortage: (replicas) =>
+        view.shortage?.(
+          application,
+          replicas.map(({ id, release }) => ({ id, request: release.service.template })),
+        ),
       memory,
     };
     const abandoned = !isBegun && known?.phase === "rolling" && view.revision(application, known.revision);

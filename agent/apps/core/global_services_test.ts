@@ -57,6 +57,7 @@ function stepsOf(services: MessageInitShape<typeof ServiceSchema>[], live: strin
       absentPrimary: () => undefined,
       absentNodes: () => [],
       declaredBy: () => [],
+      shortage: () => undefined,
     });
 }
 

@@ -53,6 +53,8 @@ export class RollingUpdate {
   readonly #lanes = new Map<string, Lane>();
   readonly #added: Set<string>;
   readonly #drained: Set<string>;
+  /** Whether the scope's limits keep the missing replicas from starting all at once. */
+  readonly #isAtLimit: boolean = false;
 
   constructor(situation: Situation, desired: readonly DesiredReplica[]) {
     this.#situation = situation;
@@ -61,6 +63,7 @@ export class RollingUpdate {
     this.#added = new Set(rollout.addedIds.filter(exists));
     this.#drained = new Set(rollout.drainedIds.filter(exists));
     if (rollout.phase === "done") return;
+    this.#isAtLimit = situation.shortage(desired.filter(({ id }) => !instances.has(id))) !== undefined;
     for (const replicas of Map.groupBy(desired, ({ release }) => release.service.name).values()) {
       this.#plan(replicas);
     }
@@ -184,6 +187,10 @@ export class RollingUpdate {
     const service = target.services.find((each) => each.service.name === name)?.service;
     const forcedOrder = Object.hasOwn(target.forcedOrders, name) ? target.forcedOrders[name] : undefined;
     const pace = service && paceOf(service, { lanes, forcedOrder });
+    if (!isReturn && pace === undefined && this.#isAtLimit && lanes > 0 && !service?.stopFirst) {
+      // The limit sets the pace, and each old replica must stop as soon as its successor is ready.
+      return { parallelism: lanes, delayMs: 0, stopFirst: false, lanes };
+    }
     if (!isReturn) return pace && { ...pace, lanes };
     // This is a rollback to an earlier revision. Unless the service has update settings in that revision,
     // replace one replica at a time.

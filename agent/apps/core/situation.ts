@@ -45,7 +45,16 @@ export interface Situation {
   absentNodes(): { name: string; isMachineUp: boolean; workloads?: readonly WorkloadState[] }[];
   /** Returns the names of the volumes that were declared by the images of a replica slot. */
   declaredBy(slotId: string): string[];
+  /** Returns why the limits of the application's scope do not allow these further replicas; undefined if they do. */
+  shortage(replicas: readonly DesiredReplica[]): Shortage | undefined;
   memory: AppMemory;
+}
+
+/** A limit of a scope that further replicas would exceed. */
+export interface Shortage {
+  reason: string;
+  /** Whether the application must stop old replicas of its own. If false, it waits for another application. */
+  isOwn: boolean;
 }
 
 /**

@@ -33,6 +33,7 @@ import { decideFailover, failoverOf } from "../../spec/failover.ts";
 import { imageOf } from "./image_versions.ts";
 import { MISSING_MS, RETRY_MS, SWEEP_MS, UNREACHABLE_MS } from "./limits.ts";
 import { isBeingStopped, isHealthOptional } from "./readiness.ts";
+import { LimitTurns } from "./limit_turns.ts";
 import { RollingUpdate } from "./rolling_update.ts";
 import { SetTurns } from "./set_turns.ts";
 import {
@@ -51,12 +52,13 @@ import { conflictsOnDatabase, databasesLeftBy, runsSideBySide, type Update } fro
  */
 export class StartPlan {
   /**
-   * A replica that cannot start because the node with its data is cordoned or unreachable, and the reason as text. Undefined
+   * A replica that cannot start because the node with its data is cordoned or unreachable or its scope stays full, and the reason as text. Undefined
    * if no replica is blocked.
    */
   refusal: { replica: DesiredReplica; reason: string } | undefined;
   readonly turns: SetTurns;
   readonly rolling: RollingUpdate;
+  readonly #limits: LimitTurns;
   readonly #steps: AppStep[] = [];
   readonly #situation: Situation;
   readonly #desired: ReadonlySet<string>;
@@ -94,6 +96,7 @@ export class StartPlan {
     this.#obsolete = [...situation.instances.values()].filter(({ workload }) =>
       !this.#desired.has(workload.id)
     );
+    this.#limits = new LimitTurns(situation, { desired, obsolete: this.#obsolete });
     this.#starting = desired.filter(({ id }) => memory.isBusy(`start ${id}`));
   }
 
@@ -108,6 +111,8 @@ export class StartPlan {
       if (this.turns.take(others) && this.rolling.drain(others)) this.#clear(others);
     }
     this.#clear(this.rolling.replaced.filter((instance) => this.rolling.drain([instance])));
+    const surplus = this.#starting.length + this.rolling.replaced.length > 0 ? [] : this.#limits.toStop();
+    if (surplus.length > 0 && this.turns.take(surplus) && this.rolling.drain(surplus)) this.#clear(surplus);
     return [...this.#steps, ...this.rolling.finish()];
   }
 
@@ -232,6 +237,9 @@ export class StartPlan {
       return;
     }
     if (this.#isolate(replica) || this.#starting.some((other) => this.#mustWaitFor(replica, other))) return;
+    const wait = this.#limits.waitOf(replica, this.#starting);
+    if (wait?.failure !== undefined) this.refusal = { replica, reason: wait.failure };
+    if (wait !== undefined) return;
     this.#starting.push(replica);
     const predecessor = this.#predecessor(replica);
     this.#steps.push({

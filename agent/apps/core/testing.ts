@@ -20,6 +20,7 @@ import { type AppEffect, AppsCore, type AppsView, type Origin } from "./apps_cor
 import type { LiveNode } from "./global_services.ts";
 import { READY_MS } from "./limits.ts";
 import { releasesOf, survivorsOf } from "./releases.ts";
+import type { Shortage } from "./situation.ts";
 
 const APP = "shop";
 const STEP_MS = 100;
@@ -80,6 +81,10 @@ export class AppBench implements AppsView {
   hasMirrors = false;
   /** Number of replicas that the simulated cluster has capacity for. */
   capacity = Infinity;
+  /** The scope's limit of replicas, which an update may exceed by one. */
+  limit = Infinity;
+  /** Whether another application's update exceeds the limit by that one replica. */
+  isSpareTaken = false;
   hasQuorum = true;
   isCurrent = true;
   readonly instances = new Map<string, ListedInstance>();
@@ -199,6 +204,14 @@ export class AppBench implements AppsView {
   rank = () => 0;
   declaredBy = (_slotId: string): string[] => [];
   primariesOf = () => this.dataOn === undefined ? [] : [this.dataOn];
+
+  shortage(_application: string, starts: readonly { id: string }[]): Shortage | undefined {
+    const live = this.replicas().filter(({ isLive }) => isLive).map(({ workload }) => workload);
+    const excess = new Set([...live, ...starts].map(({ id }) => id)).size - this.limit;
+    return excess > (this.isSpareTaken ? 0 : 1)
+      ? { reason: "the scope is full", isOwn: excess > 1 }
+      : undefined;
+  }
 
   absentNodes() {
     return [...this.down].map((name) => ({

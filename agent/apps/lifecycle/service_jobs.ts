@@ -149,7 +149,7 @@ export class ServiceJobs {
       isDetached,
       replicas: core.replicas(name),
     });
-    const demand = { ...workloadDemand(request, action), started: [given] };
+    const demand = { ...workloadDemand(request, action), id, started: [given] };
     this.#options.limits.check(demand);
     const release = create(ServiceReleaseSchema, { service: mirrored, replicaIds: [id] });
     for (const group of leftVolumes.find(name, [release], action)) {

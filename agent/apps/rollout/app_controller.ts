@@ -15,6 +15,7 @@ import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { ClusterMoves } from "../../scheduling/moves/cluster_moves.ts";
 import type { Placer } from "../../scheduling/placement/placer.ts";
 import type { Replacement } from "../../scheduling/placement/replacement_check.ts";
+import type { ScopeLimits } from "../../scheduling/placement/scope_limits.ts";
 import { memberReports } from "../../scheduling/placement/share_writers.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
@@ -61,6 +62,7 @@ export interface AppControllerOptions extends Pick<DataWitnessOptions, "knowsDat
   appVolumes: Pick<AppVolumes, "of">;
   homes: Pick<VolumeRecords["homes"], "assigned" | "assign">;
   placer: Pick<Placer, "place">;
+  limits: Pick<ScopeLimits, "reserve">;
   /**
    * Throws `precondition` if the old replica's node could not start the new replica. The old replica must
    * then keep running.
@@ -139,7 +141,7 @@ export class AppController implements Disposable {
 
   async #perform(effect: AppEffect): Promise<void> {
     const { application, step } = effect;
-    const { store, changes, placer, moves, states, calls, nodeId, signal, log } = this.#options;
+    const { store, changes, placer, limits, moves, states, calls, nodeId, signal, log } = this.#options;
     const by = this.#author(application);
     switch (step.kind) {
       case "start": {
@@ -152,6 +154,7 @@ export class AppController implements Disposable {
         );
         const { databases = [] } = store.revisions.get(application, request.replica!.revision) ?? {};
         request.replica!.watchesPeers = databases.length > 0 && this.#witness.isWatching(application);
+        await using _reserved = await limits.reserve({ owner: application, id, request, action: "start it" });
         const placed = await placer.place(withManagedMounts(request, managed), {
           id,
           generation,
@@ -344,6 +347,7 @@ export interface LiveAppsViewOptions {
   enrolled: Pick<EnrolledNodes, "isDenied" | "everyone">;
   volumeRecords: Pick<VolumeRecords, "holders" | "registers" | "declaredBy">;
   recordSync: Pick<RecordSync, "isBehind">;
+  limits: Pick<ScopeLimits, "shortage">;
   /** Reports whether the machine of an unreachable node still responds. */
   isMachineUp(nodeId: string): boolean;
 }
@@ -365,6 +369,8 @@ export class LiveAppsView implements AppsView {
   replicas = (application: string) => this.#options.core.replicas(application);
   isStopped = (id: string) => this.#options.core.isStopped(id);
   declaredBy = (slotId: string) => this.#options.volumeRecords.declaredBy(slotId);
+  shortage: AppsView["shortage"] = (application, starts) =>
+    this.#options.limits.shortage(application, starts);
   isLive = (nodeId: string) => this.#options.core.unreachable([nodeId]).length === 0;
 
   isCordoned(nodeId: string): boolean {

@@ -148,7 +148,7 @@ export function openPlacement(options: PlacementOptions): Placement {
     owner !== "" && (apps.names.has(owner) || (core.named(owner) ?? schedules.find(owner)) !== undefined);
   const folders = new DirectoryRecords({ nodeId, records, recordSync, locks, exists });
   const { discovery, enrolled, cluster: { signal } } = options;
-  const limits = new ScopeLimits({ records, recordSync, core, states, locks, apps, signal });
+  const limits = new ScopeLimits({ records, recordSync, core, network, states, locks, apps, signal });
   const placer = new Placer({
     manager,
     nodeId,
@@ -205,6 +205,7 @@ export function openPlacement(options: PlacementOptions): Placement {
         manager,
         images,
         locks,
+        limits,
         records,
         recordSync,
         keyring,

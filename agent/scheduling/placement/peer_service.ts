@@ -20,6 +20,7 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import type { Evictions } from "./eviction.ts";
 import type { LocalNode } from "./local_node.ts";
 import type { Locks } from "../../cluster/state/locks.ts";
+import type { ScopeLimits } from "./scope_limits.ts";
 
 const ID = /^[0-9a-f]{12}$/;
 /**
@@ -40,6 +41,7 @@ export interface PeerServiceOptions {
   local: LocalNode;
   images: Pick<Images, "ensure">;
   locks: Pick<Locks, "handle">;
+  limits: Pick<ScopeLimits, "reservations">;
   records: Pick<RecordStore, "merge">;
   recordSync: Pick<RecordSync, "require">;
   /** The cluster's encryption keys. Absent in a cluster without enrolment. */
@@ -121,6 +123,7 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
       await (cordoned ? local.cordon() : local.uncordon());
       return {};
     },
+    listReservations: ({ scope }) => ({ reservations: options.limits.reservations(scope) }),
     lock({ key, token, holder, leaseMs, nodeId }) {
       if ([key, token, holder, nodeId].some((text) => text.length > MAX_LOCK_TEXT)) {
         throw cannot(`grant lock "${key.slice(0, 40)}"`, "invalid", "a field is too long");

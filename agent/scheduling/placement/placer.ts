@@ -202,7 +202,7 @@ export class Placer {
       }
       for await (const lock of uniqueness.lockAll(addressesOf(spec), id, options.signal)) locks.push(lock);
       const pinned = await pinIfPrivileged(request, { images, imageRecords, signal: options.signal });
-      await using _reserved = await limits.reserve(demand, options.signal);
+      await using _reserved = await limits.reserve({ ...demand, id }, options.signal);
       const { nodeId, response } = await this.place(pinned, { ...options, id });
       if (nodeId !== this.#options.nodeId) await this.#options.states.catchUp(nodeId);
       // Release the locks on the workload's name, domains, volumes and ports without waiting. A late release

@@ -1,36 +1,47 @@
 /**
- * Enforces the limits of scopes, whoever changes a workload in them. A workload counts
- * from the moment it is accepted until it is removed, also while it is stopped, asleep or on a dead node.
- * Starts, wake-ups, moves, failovers and restores therefore need no check.
+ * Enforces the limits of scopes, whoever changes a workload in them. Stopped, sleeping and unreachable workloads
+ * count (scope_use.ts), so starts, wake-ups, moves, failovers and restores need no check.
+ *
+ * A node reserves what it is about to start or store, under the scope's lock and after it has asked all nodes
+ * for their reservations. Reservations are kept in memory, so that they end with the node's agent.
  */
 
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { TokenLimits } from "../../../proto/gen/hypercore/v1/token_pb.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
 import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
+import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { countOf } from "../../../runtime/lib/wording/amounts.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { scopesOf } from "../../cluster/secrets/scope_records.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
-import { hasEnded } from "../../cluster/core/instances.ts";
-import { type Locks, takeWithin } from "../../cluster/state/locks.ts";
+import { membersBelow, SCOPE_RULES_LEVEL } from "../../cluster/core/upgrades.ts";
+import { type Locks, releasing, takeWithin } from "../../cluster/state/locks.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import { askNodes } from "../../rpc/ask_nodes.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 import { usesFreeMemory, usesIdleCpus } from "../../spec/resources.ts";
 import { scopeCovers } from "../../spec/scope_names.ts";
-import { quotaUse } from "../../trust/policy/candidates.ts";
+import {
+  applicationUse,
+  type Reservation,
+  revisionUse,
+  type ScopeUse,
+  scopeUse,
+  useOf,
+  type UseSources,
+} from "./scope_use.ts";
 
-/** How long a change waits for another one in its scope, which may be pulling an image, in milliseconds. */
+/** How long a change waits for the lock of its scope, in milliseconds. A node of 0.6.0 holds it during a pull. */
 const LOCK_WAIT_MS = 120_000;
-
-/** An amount of each resource that a scope can limit. */
-export interface ScopeUse {
-  milliCpus: number;
-  memoryBytes: number;
-  replicas: number;
-}
+/** How long a node has to list its reservations, in milliseconds. */
+const ASK_MS = 2_000;
+/** How long a change waits for rollouts to stop their surplus replicas, and how often it checks, in milliseconds. */
+const SURPLUS_WAIT_MS = 30_000, SURPLUS_POLL_MS = 1_000;
 
 /** The resources that a scope can limit. A limit of 0 means none. */
 const RESOURCES: readonly {
@@ -59,22 +70,20 @@ const RESOURCES: readonly {
   },
 ];
 
-export interface ScopeLimitsOptions {
+/** A scope's limit of one resource. `rule` states it for error messages. */
+type Limit = typeof RESOURCES[number] & { limit: number; rule: string };
+
+export interface ScopeLimitsOptions extends UseSources {
   records: Pick<Records, "list" | "read">;
   recordSync: Pick<RecordSync, "catchUpAll">;
-  core: Pick<ClusterCore, "list" | "nodes">;
+  core: UseSources["core"] & Pick<ClusterCore, "nodes" | "isMember">;
+  network: Pick<PeerNetwork, "peer">;
   states: Pick<StateFetcher, "catchUp">;
   locks: Pick<Locks, "take">;
-  apps: {
-    names: ReadonlySet<string>;
-    record(name: string): { revision: string } | undefined;
-    rollout(name: string): { value: { serving: string } } | undefined;
-    revisions: { get(name: string, key: string): { services: readonly ServiceRelease[] } | undefined };
-  };
   signal: AbortSignal;
 }
 
-/** A new revision of an application, or a new single workload or job. */
+/** A new revision of an application, or a new single workload, job or replica. */
 export interface Demand {
   /** The name that decides the scope: that of the application, or of a workload that belongs to none. */
   owner: string;
@@ -82,6 +91,8 @@ export interface Demand {
   services?: readonly ServiceRelease[];
   /** The new workload, if the demand is not a revision. */
   request?: VmSpawnRequest;
+  /** The new workload's id. */
+  id?: string;
   /** The services or workloads that a client starts, by name. Each needs limits of its own. */
   started?: readonly { name: string; template?: VmSpawnRequest }[];
   /** What the change does, for error messages, such as `scale "shop"`. */
@@ -101,132 +112,194 @@ export function workloadDemand(request: VmSpawnRequest, action: string): Demand 
 
 export class ScopeLimits {
   readonly #options: ScopeLimitsOptions;
+  readonly #reserved = new Set<Reservation>();
+  /** Queues this node's demands by scope, so that they need not poll the cluster's lock. */
+  readonly #queues = new KeyedLock();
 
   constructor(options: ScopeLimitsOptions) {
     this.#options = options;
   }
 
-  /** Returns what counts towards the limits of a scope, optionally `without` the replicas of one application. */
-  used(scope: string, without?: string): ScopeUse {
-    const { core, apps } = this.#options;
-    const names = [...apps.names].filter((name) => scopeCovers(scope, name));
-    // A single workload that `update` has converted to an application is a replica only in the revision.
-    const replicaIds = new Set(
-      names.flatMap((name) => this.#revisions(name).flat()).flatMap(({ replicaIds }) => replicaIds),
-    );
-    const singles = new Map<string, ScopeUse>();
-    for (const { workload, workload: { id, sourceRequest: request } } of core.list()) {
-      if (request === undefined || request.replica !== undefined || replicaIds.has(id)) continue;
-      // A job runs once, whereas any other workload that has exited can be started again.
-      if (request.job !== undefined && hasEnded(workload)) continue;
-      if (scopeCovers(scope, owningApplication(request) ?? request.name)) singles.set(id, useOf(request));
-    }
-    return sum([...singles.values(), ...names.filter((name) => name !== without).map(this.#applicationUse)]);
+  /** Returns what counts towards the limits of a scope, without the surplus of rollouts. */
+  used(scope: string): ScopeUse {
+    return scopeUse(scope, this.#sources([])).planned;
   }
 
-  /** Returns why a demand is rejected according to what this node knows now; undefined if it fits. */
-  refusal(demand: Demand): RuntimeError | undefined {
-    const { owner, services, started = [], action } = demand;
-    for (const { scope, limits } of this.#limitsOf(owner)) {
-      const asked = askedBy(demand);
-      const others = this.used(scope, services && owner);
-      for (const { key, limitIn, format, unlimited } of RESOURCES) {
-        const limit = limitIn(limits);
-        if (limit === 0) continue;
-        const rule = `the scope "${scope}" is limited to ${format(limit)}`;
-        const open = started.find(({ template }) => unlimited?.matches(template!));
-        if (open !== undefined) {
-          const remedy = `set ${unlimited!.composeKey} in its Compose file`;
-          return cannot(action, "denied", `${rule}, so "${open.name}" needs a limit of its own; ${remedy}`);
-        }
-        const total = others[key] + asked[key];
-        if (total <= limit || !this.#grows(demand, key)) continue;
-        const reason =
-          `${rule}, and this would make ${format(total)}; lower the request, scale down or remove other ` +
-          `workloads, or have the limit raised with "hypercore token update"`;
-        return cannot(action, "exhausted", reason);
-      }
+  /** Returns this node's reservations in a scope. */
+  reservations(scope: string): Reservation[] {
+    return [...this.#reserved].filter(({ owner }) => scopeCovers(scope, owner));
+  }
+
+  /**
+   * Returns why a demand is rejected according to what this node knows now; undefined if it fits. `others` are
+   * the reservations of other nodes.
+   */
+  refusal(demand: Demand, others: readonly Reservation[] = []): RuntimeError | undefined {
+    const { owner, started = [], action } = demand;
+    for (const { rule, unlimited } of this.#limitsOf(owner).flatMap(({ limits }) => limits)) {
+      const open = started.find(({ template }) => template !== undefined && unlimited?.matches(template));
+      if (open === undefined) continue;
+      const remedy = `set ${unlimited?.composeKey} in its Compose file`;
+      return cannot(action, "denied", `${rule}, so "${open.name}" needs a limit of its own; ${remedy}`);
     }
+    const excess = this.#excess(owner, { added: [reservationOf(demand)], others, measure: "planned" });
+    return excess && cannot(action, "exhausted", excess.reason);
   }
 
   /** Throws the {@linkcode refusal} of a demand. Reserves nothing. */
-  check(demand: Demand): void {
-    const refusal = this.refusal(demand);
+  check(demand: Demand, others?: readonly Reservation[]): void {
+    const refusal = this.refusal(demand, others);
     if (refusal !== undefined) throw refusal;
   }
 
   /**
-   * Checks a demand against the present state of all reachable nodes, and locks its scopes against other
-   * growth. Dispose the result once the revision is stored or the workload has started. Throws the {@linkcode
-   * refusal}, or `unavailable` if a scope stays locked.
+   * Returns why an application cannot start these replicas besides those that it has; undefined if it can.
+   * `isOwn` means that the application must stop replicas of its own, whatever other rollouts do.
+   */
+  shortage(
+    owner: string,
+    starts: readonly { id: string; request: VmSpawnRequest }[],
+  ): { reason: string; isOwn: boolean } | undefined {
+    const limits = this.#limitsOf(owner).flatMap(({ limits }) => limits);
+    if (limits.length === 0) return undefined;
+    const added = starts.map(({ id, request }): Reservation => ({
+      ...useOf(request),
+      id,
+      owner,
+      kind: "replica",
+    }));
+    const { surplus, spare } = applicationUse(owner, this.#sources(added));
+    if (limits.every(({ key }) => surplus[key] === 0)) return undefined;
+    const excess = this.#excess(owner, { added, others: [], measure: "withSurplus" });
+    return excess && { reason: excess.reason, isOwn: surplus[excess.key] > spare[excess.key] };
+  }
+
+  /**
+   * Checks a demand against the present state of all reachable nodes, and reserves it. Dispose the result once
+   * the revision is stored, or the workload is in this node's view of the cluster or has failed to start.
+   * Throws the {@linkcode refusal}, `exhausted` if rollouts keep their surplus, or `unavailable` if a scope
+   * stays locked.
    */
   async reserve(demand: Demand, signal = this.#options.signal): Promise<AsyncDisposable> {
-    const { core, locks, states, recordSync } = this.#options;
+    const { owner, action } = demand;
+    const scopes = this.#limitsOf(owner).map(({ scope }) => scope).sort();
     await using held = new AsyncDisposableStack();
-    const scopes = this.#limitsOf(demand.owner).map(({ scope }) => scope);
-    if (scopes.length > 0 && RESOURCES.some(({ key }) => this.#grows(demand, key))) {
-      for (const scope of scopes.sort()) {
-        const take = () => locks.take(`scope/${scope}`, demand.action);
-        const lock = await takeWithin(take, { timeoutMs: LOCK_WAIT_MS, signal });
-        if (lock.kind === "held") {
-          const reason = `another workload in the scope "${scope}" is still starting; try again later`;
-          throw cannot(demand.action, "unavailable", reason);
-        }
-        held.defer(() => lock.release());
-      }
-      // Ask every node, because a lock names only the node that its last holder has changed.
-      await askNodes(core, {
-        isWanted: ({ isSelf }) => !isSelf,
-        ask: async ({ id }) => void await Promise.all([states.catchUp(id), recordSync.catchUpAll(id)]),
-        signal,
-      });
+    if (scopes.length === 0) return held.move();
+    const own = reservationOf(demand);
+    const record = (): void => {
+      this.#reserved.add(own);
+      held.defer(() => void this.#reserved.delete(own));
+    };
+    if (!this.#grows(own)) {
+      this.check(demand);
+      record();
+      return held.move();
     }
-    this.check(demand);
+    for (const endMs = performance.now() + SURPLUS_WAIT_MS;; await sleep(SURPLUS_POLL_MS, signal)) {
+      const excess = await this.#queues.run(scopes[0], async () => {
+        await using locks = await this.#lock(scopes, { action, signal });
+        const others = await this.#askNodes(scopes.join(), signal);
+        this.check(demand, others);
+        const excess = this.#excess(owner, { added: [own], others, measure: "withSurplus" });
+        if (excess !== undefined) return excess;
+        record();
+        // A node of 0.6.0 asks for no reservations, so only the lock keeps it from exceeding the limit.
+        if (membersBelow(this.#options.core, SCOPE_RULES_LEVEL).length > 0) held.use(locks.move());
+      }, { signal });
+      if (excess === undefined) return held.move();
+      if (performance.now() > endMs) throw cannot(action, "exhausted", excess.reason);
+    }
+  }
+
+  async #lock(
+    scopes: readonly string[],
+    { action, signal }: { action: string; signal: AbortSignal },
+  ): Promise<AsyncDisposableStack> {
+    await using held = new AsyncDisposableStack();
+    for (const scope of scopes) {
+      const take = () => this.#options.locks.take(`scope/${scope}`, action);
+      const lock = await takeWithin(take, { timeoutMs: LOCK_WAIT_MS, signal });
+      if (lock.kind === "held") {
+        const reason = `another workload in the scope "${scope}" is still starting; try again later`;
+        throw cannot(action, "unavailable", reason);
+      }
+      held.use(releasing(lock));
+    }
     return held.move();
   }
 
-  /** Returns the scopes whose limits apply to an application or single workload. */
-  #limitsOf(owner: string): { scope: string; limits: TokenLimits }[] {
-    return scopesOf(this.#options.records, owner).flatMap(({ scope, limits }) =>
-      limits !== undefined && RESOURCES.some(({ limitIn }) => limitIn(limits) > 0) ? [{ scope, limits }] : []
+  /** Returns the reservations of the other nodes, and fetches their states and records. */
+  async #askNodes(scope: string, signal: AbortSignal): Promise<Reservation[]> {
+    const { core, network, states, recordSync } = this.#options;
+    const ask = (call: (id: string) => Promise<unknown>) =>
+      askNodes(core, {
+        isWanted: ({ isSelf }) => !isSelf,
+        ask: async ({ id }) => void await call(id),
+        signal,
+      });
+    const others: Reservation[] = [];
+    await ask(async (id) => {
+      const answer = await network.peer(id).listReservations({ scope }, { signal, timeoutMs: ASK_MS });
+      others.push(...answer.reservations);
+    });
+    // The states come second, so that they have every workload whose reservation had already ended.
+    await ask((id) => Promise.all([states.catchUp(id), recordSync.catchUpAll(id)]));
+    return others;
+  }
+
+  /** Returns a limit that the `added` reservations exceed. Those that need no more than before exceed none. */
+  #excess(
+    owner: string,
+    { added, others, measure }: {
+      added: readonly Reservation[];
+      others: readonly Reservation[];
+      measure: "planned" | "withSurplus";
+    },
+  ): { key: keyof ScopeUse; reason: string } | undefined {
+    for (const { scope, limits } of this.#limitsOf(owner)) {
+      const after = scopeUse(scope, this.#sources([...others, ...added]))[measure];
+      const exceeded = limits.find(({ key, limit }) =>
+        after[key] > limit && after[key] > scopeUse(scope, this.#sources(others))[measure][key]
+      );
+      if (exceeded === undefined) continue;
+      const { key, rule, format } = exceeded;
+      const raise = `have the limit raised with "${commandLine`hypercore token update --scope ${scope}`}"`;
+      const remedy = measure === "planned"
+        ? "; lower the request, scale down or remove other workloads"
+        : " during another update; try again after that update";
+      return { key, reason: `${rule}, and this would make ${format(after[key])}${remedy}, or ${raise}` };
+    }
+  }
+
+  /** Reports whether a reservation needs more than its application has been granted already. */
+  #grows(reservation: Reservation): boolean {
+    if (reservation.kind === "workload") return true;
+    const before = applicationUse(reservation.owner, this.#sources([]));
+    const after = applicationUse(reservation.owner, this.#sources([reservation]));
+    return RESOURCES.some(({ key }) =>
+      after.planned[key] > before.planned[key] || after.surplus[key] > before.surplus[key]
     );
   }
 
-  /** Reports whether a demand needs more of a resource. One that does not is accepted even above the limit. */
-  #grows(demand: Demand, key: keyof ScopeUse): boolean {
-    return demand.services === undefined || askedBy(demand)[key] > this.#applicationUse(demand.owner)[key];
+  #sources(more: readonly Reservation[]): UseSources & { reserved: Reservation[] } {
+    const { core, apps } = this.#options;
+    return { core, apps, reserved: [...this.#reserved, ...more] };
   }
 
-  /** Returns the larger of the desired and the serving revision, because a failed rollout keeps the latter. */
-  readonly #applicationUse = (name: string): ScopeUse => {
-    const uses = this.#revisions(name).map((services) => askedBy({ services }));
-    return eachResource((key) => Math.max(0, ...uses.map((use) => use[key])));
-  };
-
-  #revisions(name: string): (readonly ServiceRelease[])[] {
-    const { apps } = this.#options;
-    return [apps.record(name)?.revision, apps.rollout(name)?.value.serving]
-      .map((key) => apps.revisions.get(name, key ?? "")?.services ?? []);
+  /** Returns the scopes that have limits for an application or single workload. */
+  #limitsOf(owner: string): { scope: string; limits: Limit[] }[] {
+    return scopesOf(this.#options.records, owner).map(({ scope, limits }) => ({
+      scope,
+      limits: RESOURCES.flatMap((resource) => {
+        const limit = limits === undefined ? 0 : resource.limitIn(limits);
+        const rule = `the scope "${scope}" is limited to ${resource.format(limit)}`;
+        return limit === 0 ? [] : { ...resource, limit, rule };
+      }),
+    })).filter(({ limits }) => limits.length > 0);
   }
 }
 
-function askedBy({ services = [], request }: Pick<Demand, "services" | "request">): ScopeUse {
-  if (request !== undefined) return useOf(request);
-  return sum(
-    services.flatMap(({ service, replicaIds, outdated }) =>
-      replicaIds.map((id) => useOf((outdated[id] ?? service).template))
-    ),
-  );
-}
-
-function useOf(request: VmSpawnRequest): ScopeUse {
-  return { ...quotaUse(request), replicas: 1 };
-}
-
-function sum(uses: readonly ScopeUse[]): ScopeUse {
-  return eachResource((key) => uses.reduce((total, use) => total + use[key], 0));
-}
-
-function eachResource(amount: (key: keyof ScopeUse) => number): ScopeUse {
-  return { milliCpus: amount("milliCpus"), memoryBytes: amount("memoryBytes"), replicas: amount("replicas") };
+function reservationOf({ owner, services = [], request, id = "" }: Demand): Reservation {
+  if (request === undefined) return { ...revisionUse(services), id, owner, kind: "revision" };
+  return { ...useOf(request), id, owner, kind: request.replica === undefined ? "workload" : "replica" };
 }
