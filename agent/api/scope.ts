@@ -28,7 +28,7 @@ const LIKE_ID = /^[0-9a-f]+$/;
 
 /** The cluster data that is needed to check whether an object is in a token's scope. */
 export interface ScopeView extends Pick<ClusterView, "find" | "isSchedule"> {
-  apps: Pick<AppStore, "names" | "releases" | "directories">;
+  apps: Pick<AppStore, "names" | "releases" | "directories" | "shares">;
 }
 
 /**
@@ -146,6 +146,10 @@ class TokenScope implements Scope {
       ? "it can only be shared with other sites; use --ports, or in a Compose file the container's port alone"
       : only("ports other than 80 and 443", this.#grants.ports, "--port");
     throw denied("use host port", String(port), rule);
+  }
+
+  requireShare(...[group, options]: Parameters<Scope["requireShare"]>): void {
+    this.#view.apps.shares.require(group, { ...options, scope: this.name });
   }
 
   list(all: NodesStateResponse): NodesStateResponse {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { setImmediate } from "node:timers/promises";
-import { create, fromJson, type JsonValue } from "@bufbuild/protobuf";
+import { create, fromJson, type JsonValue, toBinary } from "@bufbuild/protobuf";
 import {
   ApplicationSchema,
   AppRevisionSchema,
@@ -208,6 +208,45 @@ function changesOf(store: AppStore, nodes: LiveNode[] = [], registers: Register[
     nowMs: () => 0,
   }));
 }
+
+Deno.test("a scope above its share of the applications can update them, and others can deploy", async () => {
+  const records = await memoryStore(), changes = changesOf(new AppStore(records));
+  const deploy = (name: string, scope: string, replicas = 1) =>
+    changes.deploy(application([{ name: "web", template, replicas }], name), {
+      client: { name: "ci", role: "operate", scope },
+    });
+  await Promise.all(Array.from({ length: 255 }, (_, n) => records.put(`app/acme-${n}`, new Uint8Array())));
+  await deploy("acme-last", "acme-*");
+  await assert.rejects(deploy("acme-more", "acme-*"), {
+    code: "exhausted",
+    message: /the scope "acme-\*" has no room for more applications: it would have 257, and its share is 256/,
+  });
+  await deploy("blog", "blog");
+  await deploy("acme-last", "acme-*", 2);
+});
+
+Deno.test("a scope at its share of the revisions loses only its own old ones", async () => {
+  const records = await memoryStore(), store = new AppStore(records), changes = changesOf(store);
+  const deploy = async (name: string, value: string) => {
+    const services = [{ name: "web", template: { ...template, env: [`A=${value}`] } }];
+    const client = { name: "ci", role: "operate", scope: name.replace(/-.*/, "-*") } as const;
+    const { revision, plan } = await changes.deploy(application(services, name), { client });
+    const rollout = create(AppRolloutSchema, { serving: revision });
+    await records.put(`app-rollout/${name}`, toBinary(AppRolloutSchema, rollout));
+    return plan.warnings.join();
+  };
+  for (const name of ["blog", "acme-shop"]) for (const value of ["1", "2", "3"]) await deploy(name, value);
+  const large = new Uint8Array(1 << 19);
+  await Promise.all(Array.from({ length: 40 }, (_, n) => records.put(`app-revision/acme-${n}/1-a`, large)));
+  for (const value of ["4", "longer", "6", "7", "8"]) {
+    assert.match(await deploy("acme-shop", value), /old revisions of its applications are removed/);
+  }
+  assert.ok(store.revisions.count("acme-shop") <= 3);
+  assert.equal(store.revisions.count("blog"), 3);
+  const refusal = { code: "exhausted", message: /no room for more revisions of applications/ };
+  await assert.rejects(deploy("acme-shop", crypto.getRandomValues(new Uint8Array(20_000)).toHex()), refusal);
+  await assert.rejects(deploy("acme-new", crypto.getRandomValues(new Uint8Array(2_000)).toHex()), refusal);
+});
 
 Deno.test("a dry run counts the ports that new mirrors need", async () => {
   const nodes = ["a", "b"].map((id) => ({ id, name: id, tags: {}, cordoned: false }));

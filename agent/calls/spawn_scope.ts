@@ -1,18 +1,25 @@
+import { toBinary } from "@bufbuild/protobuf";
 import * as api from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseReference } from "../../runtime/image/reference.ts";
 import { cannot } from "../../runtime/lib/errors.ts";
 import { ownerOfImage } from "../storage/images/built_images.ts";
 import { keyAboutOthers } from "../trust/policy/revealing_keys.ts";
-import { all, denied, type FieldRules, type Rules, rules } from "../rpc/scope.ts";
+import { all, denied, type FieldRules, ONE_RECORD, type Rules, rules } from "../rpc/scope.ts";
 import { hasPrivilegedGuest, isVm } from "../spec/vm.ts";
 import { type Privileges, weakerContainment } from "../spec/host/weaker_containment.ts";
 import { senderOf } from "../spec/mounted_images.ts";
+import { requestedVolumes } from "../spec/mounts.ts";
 
 /** Rules that limit the fields of a spawn request, including nested messages, for tokens with a scope. */
 export const SPAWN_FIELDS: FieldRules = [
   rules(api.VmSpawnRequestSchema, {
-    name({ name }, scope, isTemplate) {
+    name(request, scope, isTemplate) {
+      const { name } = request;
       if (!isTemplate || name !== "") scope.requireName("spawn workload", name);
+      if (isTemplate) return;
+      const [action, bytes] = [`spawn "${name}"`, toBinary(api.VmSpawnRequestSchema, request).length];
+      scope.requireShare("requests", { added: { size: 1, bytes }, action });
+      if (requestedVolumes(request).length > 0) scope.requireShare("volumes", { added: ONE_RECORD, action });
     },
     // Prefix the request id with the token's scope, so that it cannot collide with the request ids of other
     // scopes or of schedules.

@@ -69,7 +69,23 @@ export interface Scope {
    * workloads can use too.
    */
   requirePort(port: number, options: { isShared: boolean }): void;
+  /** Throws `exhausted` unless the scope's share of the cluster's records has room for these. */
+  requireShare(group: SharedRecords, options: { added: { size: number; bytes: number }; action: string }): void;
 }
+
+/** The groups of records of which each scope has a share; see agent/apps/store/scope_shares.ts. */
+export type SharedRecords =
+  | "applications"
+  | "details"
+  | "revisions"
+  | "contents"
+  | "requests"
+  | "volumes"
+  | "secrets"
+  | "images";
+
+/** The amount of one more record whose size hardly matters. */
+export const ONE_RECORD = { size: 1, bytes: 1 };
 
 /**
  * How a request field is checked for a token with a scope:

@@ -151,6 +151,7 @@ function scopeOf(name: string): Scope {
       apps: fake({
         names: new Set<string>(),
         releases: () => [],
+        shares: { require() {} },
         directories: { get: () => create(AppFoldersSchema) },
       }),
     },

@@ -109,6 +109,13 @@ export class ChangeApplier {
     if (!options.isDryRun || options.takeOver === undefined) {
       await requireExternalVolumes(started, { ...this.#options, action: options.action });
     }
+    const { store, volumeRecords } = this.#options;
+    const scope = options.client?.scope;
+    if (scope !== undefined) {
+      const existing = new Set(volumeRecords.holders().map(({ name }) => name));
+      const { size } = new Set(started.flatMap(({ template }) => requestedVolumes(template))).difference(existing);
+      store.shares.require("volumes", { scope, added: { size, bytes: size }, action: options.action });
+    }
     const services = revision.services.map(({ service }) => service);
     await requireSharedImageVolumes(services, { ...options, images: this.#options.images, started });
   }

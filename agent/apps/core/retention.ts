@@ -7,6 +7,8 @@ import type { Amount, QuotaLevel } from "../../cluster/records/core/quotas.ts";
 import { isPartial, numberOf } from "../../cluster/core/revision_key.ts";
 import { MAX_REVISIONS, ORPHAN_MS } from "./limits.ts";
 
+const SLACK_BYTES = 1_024;
+
 /** The record quotas in which deleting old revisions frees space. */
 export const EVICTED_QUOTAS = ["revisions", "contents"] as const;
 
@@ -177,6 +179,20 @@ export function excessOf(level: (quota: keyof QuotaSpace) => QuotaLevel, share: 
       size: used.size - used.tombstones - share * limit.size / 2,
       bytes: used.bytes - share * limit.bytes,
     };
+  });
+}
+
+/**
+ * Returns the space of the desired revision, and of those of its files that are not among the `kept` ones. Each
+ * record counts with some slack, so that a slightly longer one can replace it.
+ */
+export function replacedSpace(holdings: StoredRevisions | undefined, kept: readonly string[]): QuotaSpace {
+  const revisions = holdings?.revisions.filter(({ key }) => key === holdings.desired) ?? [];
+  const contents = revisions.flatMap((each) => each.contents).filter((key) => !kept.includes(key))
+    .flatMap((key) => holdings?.contents.get(key) ?? []);
+  return quotaSpaceOf((quota) => {
+    const parts: StoredPart[] = { revisions, contents }[quota];
+    return { size: parts.length, bytes: parts.reduce((sum, { bytes }) => sum + bytes + SLACK_BYTES, 0) };
   });
 }
 

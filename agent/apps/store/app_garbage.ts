@@ -21,7 +21,9 @@ import {
   isLacking,
   type QuotaSpace,
   quotaSpaceOf,
+  replacedSpace,
 } from "../core/retention.ts";
+import { scopeCovers } from "../../spec/scope_names.ts";
 
 /** Minimum interval between two searches for the records of removed applications, milliseconds. */
 const SEARCH_MS = 3_600_000;
@@ -73,6 +75,8 @@ interface Search {
    * `locked`.
    */
   sparesOthers?: boolean;
+  /** If set, only the applications in this scope lose revisions. */
+  scope?: string;
   isDryRun?: boolean;
 }
 
@@ -161,6 +165,8 @@ export class AppGarbage {
     this.#reserved.add(contents);
     stack.defer(() => this.#reserved.delete(contents));
     check("applications");
+    const scope = client?.scope;
+    const warnings = scope ? await this.#keepShare(name, { added, contents }, { action, isDryRun, scope }) : [];
     // Calculate how much space must be freed by deleting old revisions. Count only bytes, because a deletion
     // does not lower the number of records at once. It leaves a tombstone, which counts as a record until it
     // is compacted.
@@ -180,7 +186,35 @@ export class AppGarbage {
       `the cluster's storage for revisions is too full for this change, so old revisions of applications are removed (${removed}); ` +
       'see "hypercore check"';
     const kept = stack.move();
-    return { warnings: removed > 0 ? [warning] : [], [Symbol.dispose]: () => kept.dispose() };
+    return { warnings: removed > 0 ? [...warnings, warning] : warnings, [Symbol.dispose]: () => kept.dispose() };
+  }
+
+  /**
+   * Keeps a change within its scope's share of the records, by deleting the scope's own old revisions. If that is
+   * not enough, throws `exhausted`, unless the change adds hardly more than it replaces. Returns warnings.
+   */
+  async #keepShare(
+    name: string,
+    { added, contents }: Growth,
+    { action, isDryRun, scope }: { action: string; isDryRun?: boolean; scope: string },
+  ): Promise<string[]> {
+    const { shares, revisions } = this.#options.store;
+    for (const group of ["applications", "details"] as const) {
+      shares.require(group, { scope, added: added.applications, action });
+    }
+    const lack = quotaSpaceOf((quota) => shares.lack(quota, { scope, added: added[quota] }));
+    if (!isLacking(lack)) return [];
+    const search = { passes: SPARED, locked: name, sparesOthers: true, scope };
+    const { lack: left, removed } = await this.#evict(lack, { ...search, isDryRun: true });
+    const replaced = replacedSpace(revisions.holdings(name), contents);
+    for (const quota of EVICTED_QUOTAS) {
+      if (left[quota].size <= replaced[quota].size && left[quota].bytes <= replaced[quota].bytes) continue;
+      throw shares.refusal(quota, { scope, added: added[quota], action });
+    }
+    if (!isDryRun) await this.#evict(lack, search);
+    const warning = `the scope "${scope}" has used up its share of the storage for revisions, so old revisions ` +
+      `of its applications are removed (${removed})`;
+    return removed > 0 ? [warning] : [];
   }
 
   /** Deletes old revisions until the missing space `lack` has been freed. */
@@ -205,7 +239,7 @@ export class AppGarbage {
    */
   async #evictOnce(
     before: Evicted,
-    { locked, sparesOthers, isDryRun, spared: least }: Search & { spared: number },
+    { locked, sparesOthers, scope, isDryRun, spared: least }: Search & { spared: number },
   ): Promise<Evicted> {
     const { store } = this.#options;
     const result = { ...before };
@@ -213,6 +247,7 @@ export class AppGarbage {
     const quotas = EVICTED_QUOTAS.filter((quota) => lack[quota].size > 0 || lack[quota].bytes > 0);
     for (const name of store.revisions.largestHolders(quotas)) {
       if (!isLacking(result.lack)) break;
+      if (scope !== undefined && !scopeCovers(scope, name)) continue;
       const spared = sparesOthers && name !== locked ? Math.max(least, 1) : least;
       if (spared > 0 && store.names.has(name) && store.revisions.count(name) <= spared + 1) continue;
       // Yield to the event loop, because decoding the revisions of many applications would block the agent's

@@ -19,11 +19,13 @@ import { MAX_APPLICATIONS } from "../core/limits.ts";
 import { StoredDirectories } from "./directories.ts";
 import { APP, DIRECTORIES, HOSTNAMES, ownerOf, REVISION, ROLLOUT, VERSIONS_PREFIX } from "./keys.ts";
 import { AppRevisions } from "./revisions.ts";
+import { ScopeShares } from "./scope_shares.ts";
 
 /** Typed access to the records of applications, which all members store. */
 export class AppRecords {
   readonly revisions: AppRevisions;
   readonly directories: StoredDirectories;
+  readonly shares: ScopeShares;
   readonly #records: RecordStore;
   readonly #watchers: ((name: string) => void)[] = [];
   readonly #names = new Set<string>();
@@ -33,6 +35,7 @@ export class AppRecords {
     this.#records = records;
     this.revisions = new AppRevisions(records, this);
     this.directories = new StoredDirectories(records, this);
+    this.shares = new ScopeShares(records);
     for (const { key } of records.list(APP)) this.#names.add(key.slice(APP.length));
     for (const prefix of [APP, REVISION, ROLLOUT]) records.listen(prefix, (record) => this.#stored(record));
   }

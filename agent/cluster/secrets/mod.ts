@@ -85,19 +85,21 @@ function ownSecret({ name }: { name: string }, scope: Scope): void {
   scope.requireResource("secret", name);
 }
 
-/** Returns why a scope with the secrets `own` has no room for a value; undefined if it has. */
-function scopeProblem(
-  own: readonly StoredSecret[],
-  { name, bytes }: Pick<StoredSecret, "name" | "bytes">,
-): string | undefined {
+/** Throws `exhausted` if a scope with the secrets `own` has no room for a value. */
+function requireRoom(scope: Scope, { own, name, bytes }: { own: StoredSecret[]; name: string; bytes: number }) {
+  const action = `set secret "${name.slice(0, 64)}"`;
+  const refusal = (problem: string) =>
+    cannot(action, "exhausted", `the scope "${scope.name}" ${problem}; remove unused ones`);
   const replaced = own.find((each) => each.name === name);
   if (replaced === undefined && own.length >= MAX_SCOPE_SECRETS) {
-    return `has ${MAX_SCOPE_SECRETS} secrets already`;
+    throw refusal(`has ${MAX_SCOPE_SECRETS} secrets already`);
   }
-  const growth = bytes - (replaced?.bytes ?? 0);
-  const total = own.reduce((sum, each) => sum + each.bytes, growth);
-  if (growth <= 0 || total <= MAX_SCOPE_SECRET_BYTES) return undefined;
-  return `would have ${total} bytes of secrets, and the limit is ${MAX_SCOPE_SECRET_BYTES}`;
+  const added = { size: replaced ? 0 : 1, bytes: bytes - (replaced?.bytes ?? 0) };
+  const total = own.reduce((sum, each) => sum + each.bytes, added.bytes);
+  if (added.bytes > 0 && total > MAX_SCOPE_SECRET_BYTES) {
+    throw refusal(`would have ${total} bytes of secrets, and the limit is ${MAX_SCOPE_SECRET_BYTES}`);
+  }
+  scope.requireShare("secrets", { added, action });
 }
 
 /** Returns the API service for secrets and registry credentials. No response contains a secret value or password. */
@@ -113,11 +115,7 @@ function secretService(
   return {
     async set({ name, value }, context) {
       const scope = scopeOf(context);
-      const problem = scope && scopeProblem(listFor(scope), { name, bytes: value.length });
-      if (problem !== undefined) {
-        const reason = `the scope "${scope!.name}" ${problem}; remove unused ones`;
-        throw cannot(`set secret "${name.slice(0, 64)}"`, "exhausted", reason);
-      }
+      if (scope !== undefined) requireRoom(scope, { own: listFor(scope), name, bytes: value.length });
       await secrets.set(name, value);
       return {};
     },

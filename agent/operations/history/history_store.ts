@@ -16,7 +16,7 @@ import { bestOf, continued, type Coverage, doubted, leadMs } from "./core/covera
 import { MAX_EVENT_FILE_BYTES, RELAPSE_MS } from "./core/limits.ts";
 import { isNearGap, isSuperseded, mergeIncidents, missingEvents, shifted } from "./core/merge.ts";
 import { topicOf } from "./core/observation.ts";
-import { keptEvents, keptIncidents, lineOf } from "./core/retention.ts";
+import { keptEvents, keptIncidents, lineOf, type Retention } from "./core/retention.ts";
 import { isWellFormed } from "./core/well_formed.ts";
 import { LineFile } from "./line_file.ts";
 
@@ -56,7 +56,7 @@ export interface Excerpt {
   events: StoredEvent[];
 }
 
-export interface HistoryStoreOptions {
+export interface HistoryStoreOptions extends Pick<Retention, "scopeOf"> {
   /** Returns the time in milliseconds since the Unix epoch; see `HistoryClock`. */
   nowMs: () => number;
 
@@ -304,12 +304,13 @@ export class HistoryStore implements AsyncDisposable {
   }
 
   #trim(events: readonly StoredEvent[]): string[] {
-    return keptEvents(events, { maxBytes: MAX_EVENT_FILE_BYTES * KEPT, nowMs: this.#options.nowMs() });
+    const { nowMs, scopeOf } = this.#options;
+    return keptEvents(events, { maxBytes: MAX_EVENT_FILE_BYTES * KEPT, nowMs: nowMs(), scopeOf });
   }
 
   /** Stores the incidents that fit within the retention limits. Returns their serialized lines. */
   #setIncidents(incidents: readonly StoredIncident[]): string[] {
-    const kept = keptIncidents(incidents, this.#options.nowMs());
+    const kept = keptIncidents(incidents, { ...this.#options, nowMs: this.#options.nowMs() });
     const lines = kept.map(lineOf);
     this.#hasGarbage ||= kept.length > MANY_ENTRIES;
     this.#incidents = Map.groupBy(kept, ({ subject }) => subject);

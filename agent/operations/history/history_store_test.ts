@@ -78,11 +78,25 @@ Deno.test("thousands of sandboxes displace no application, and old entries are f
   });
   assert.deepEqual([kept[0], kept.at(-1)!].map((line) => JSON.parse(line).name), ["blog/web.1", "box-4999"]);
   const old = Array.from({ length: MAX_INCIDENTS }, () => incident("a", oldMs));
-  assert.deepEqual(keptIncidents(old, NOW_MS), old, "the clock may be ahead");
+  assert.deepEqual(keptIncidents(old, { nowMs: NOW_MS }), old, "the clock may be ahead");
   assert.deepEqual(
-    keptIncidents([...old, incident("b", oldMs, 0)], NOW_MS).map(({ name }) => name),
+    keptIncidents([...old, incident("b", oldMs, 0)], { nowMs: NOW_MS }).map(({ name }) => name),
     ["b"],
   );
+});
+
+Deno.test("a scope displaces no history of others, however many names it uses", () => {
+  const retention = { nowMs: NOW_MS, scopeOf: (name: string) => /^acme-/.test(name) ? "acme-*" : undefined };
+  const many = <T>(length: number, make: (n: number) => T) => Array.from({ length }, (_, n) => make(n));
+  const quiet = [...many(20, () => event("blog/web.1")), ...many(20, () => event("single"))];
+  const noise = many(4_000, (n) => event(n % 2 ? `acme-${n}/web.1` : `acme-box-${n}`));
+  const kept = keptEvents([...quiet, ...noise], { ...retention, maxBytes: 20_000 });
+  assert.equal(kept.filter((line) => !line.includes("acme")).length, quiet.length);
+  const crashes = [
+    ...many(20, (n) => incident("blog", NOW_MS - 9_000 + n)),
+    ...many(MAX_INCIDENTS, (n) => incident(`acme-${n % 250}`, NOW_MS - 5_000 + n)),
+  ];
+  assert.equal(keptIncidents(crashes, retention).filter(({ name }) => name === "blog").length, 20);
 });
 
 Deno.test("a history is read again after a stop or a crash, despite a broken line", async () => {

@@ -18,6 +18,7 @@ import { historyApi } from "./history_service.ts";
 import { HistoryStore } from "./history_store.ts";
 import { Recorder, TICK_MS } from "./recorder.ts";
 import { NameOwners } from "../../trust/usage/owners.ts";
+import { scopesOf } from "../../cluster/secrets/scope_records.ts";
 
 export interface HistoryOptions {
   cluster: ClusterSubsystem;
@@ -46,7 +47,8 @@ export function openHistory(
     // use its last known time to calculate when each node was last heard from.
     if (core.hasJoined) driver.input((nowMs) => core.tick(nowMs));
   });
-  const store = new HistoryStore(`${dataDir}/history`, { nowMs, log });
+  const scopeOf = (name: string) => scopesOf(cluster.records, name).at(0)?.scope;
+  const store = new HistoryStore(`${dataDir}/history`, { nowMs, scopeOf, log });
   const recorder = new Recorder({
     nodeName,
     startedMs,

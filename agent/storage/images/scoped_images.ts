@@ -6,12 +6,12 @@
  */
 import type { DiskLevel, Reclaim } from "../../../runtime/kernel/disk_level.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
-import { isBuilt, parseReference } from "../../../runtime/image/reference.ts";
+import { parseReference } from "../../../runtime/image/reference.ts";
 import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
-import { denied, exampleName, type Scope } from "../../rpc/scope.ts";
+import { denied, exampleName, ONE_RECORD, type Scope } from "../../rpc/scope.ts";
 import { builtImage, ownerOfImage } from "./built_images.ts";
-import { type ImageRecords, MAX_BUILT_IMAGES, type NamedImage } from "./image_records.ts";
+import { type ImageRecords, type NamedImage } from "./image_records.ts";
 import type { Images } from "./images.ts";
 import type { SharedImages } from "./shared_images.ts";
 import type { Image } from "../../../runtime/image/mod.ts";
@@ -25,8 +25,10 @@ import { parseImage } from "../../spec/mod.ts";
 export const MAX_SCOPE_IMAGES = 128;
 /** How often the free disk space is checked while an image is being loaded, in milliseconds. */
 const CHECK_MS = 100;
+/** How many times the disk's reserve a load leaves free, so that the workloads of others can still grow. */
+const RESERVE_FACTOR = 2;
 
-type ImageScope = Pick<Scope, "name" | "covers">;
+type ImageScope = Pick<Scope, "name" | "covers" | "requireShare">;
 
 export interface ScopedImagesOptions {
   shared: Pick<SharedImages, "load" | "list">;
@@ -64,7 +66,7 @@ export class ScopedImages {
   /**
    * Loads the single image in an archive under `name`, ignoring the names in the archive. Throws `denied`
    * unless `name` is a built image's name within the scope. Throws `exhausted` if the scope has too many
-   * images, or as soon as the free disk space falls to the reserve.
+   * images, or as soon as the free disk space falls to twice the reserve.
    */
   async load(
     archive: AsyncIterable<Uint8Array>,
@@ -72,7 +74,9 @@ export class ScopedImages {
   ): ReturnType<Images["load"]> {
     const name = requireBuiltImage(options.name ?? "", scope);
     this.#requireCapacityForName(name, scope);
-    await this.#options.reclaim("layers", 0);
+    const { engine, diskReserve, reclaim } = this.#options;
+    const { data, layers = data } = await engine.diskLevels();
+    await reclaim("layers", (RESERVE_FACTOR - 1) * diskReserve * layers.total.bytes);
     await this.#requireReserve(name);
     const knownLayers = await this.#ownLayers(scope, options.signal);
     const end = new AbortController();
@@ -108,26 +112,19 @@ export class ScopedImages {
     return await this.#options.images.layersOf?.(names, signal) ?? new Map();
   }
 
-  /**
-   * Throws `exhausted` if the token's scope or the cluster already has the maximum number of named images. A
-   * further name would push out the record of another application's image.
-   */
+  /** Throws `exhausted` if the scope has no room for another name. */
   #requireCapacityForName(name: string, scope: ImageScope): void {
-    const all = this.#options.imageRecords.list();
-    const own = ownNames(all, scope);
+    const own = ownNames(this.#options.imageRecords.list(), scope);
     if (own.includes(name)) return;
-    if (own.length < MAX_SCOPE_IMAGES && all.filter(({ name }) => isBuilt(name)).length < MAX_BUILT_IMAGES) {
-      return;
-    }
-    const reason = own.length >= MAX_SCOPE_IMAGES
-      ? `the scope "${scope.name}" has ${MAX_SCOPE_IMAGES} built images already`
-      : `the cluster has ${MAX_BUILT_IMAGES} built images already`;
-    const why = `${reason}; delete unused ones with "hypercore image remove"`;
-    throw cannot(`load image "${name}"`, "exhausted", why);
+    const action = `load image "${name}"`;
+    if (own.length < MAX_SCOPE_IMAGES) return scope.requireShare("images", { added: ONE_RECORD, action });
+    const reason = `the scope "${scope.name}" has ${MAX_SCOPE_IMAGES} built images already`;
+    throw cannot(action, "exhausted", `${reason}; delete unused ones with "hypercore image remove"`);
   }
 
   async #requireReserve(name: string): Promise<void> {
-    const { engine, diskReserve } = this.#options;
+    const { engine } = this.#options;
+    const diskReserve = RESERVE_FACTOR * this.#options.diskReserve;
     const isLow = ({ free, total }: DiskLevel) =>
       free.bytes < diskReserve * total.bytes || free.inodes < diskReserve * total.inodes;
     const { data, layers = data } = await engine.diskLevels();

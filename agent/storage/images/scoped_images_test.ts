@@ -1,13 +1,14 @@
 import assert from "node:assert/strict";
 import { untilAborted } from "../../../runtime/lib/async.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
-import { MAX_BUILT_IMAGES, MAX_LOADED_IMAGES, type NamedImage } from "./image_records.ts";
+import { MAX_LOADED_IMAGES, type NamedImage } from "./image_records.ts";
 import { MAX_SCOPE_IMAGES, ScopedImages, type ScopedImagesOptions } from "./scoped_images.ts";
 
 /** Returns a function that loads an image as the scope "shop", on a node with these images and a disk of 100 bytes and inodes. */
 function loader(
-  { names = [] as string[], free = { bytes: 50, inodes: 50 }, work = Promise.resolve() },
+  { names = [] as string[], free = { bytes: 50, inodes: 50 }, work = Promise.resolve(), hasShare = true },
 ): (name: string) => Promise<string> {
   const images = new ScopedImages(fake<ScopedImagesOptions>({
     reclaim: () => Promise.resolve(),
@@ -20,7 +21,10 @@ function loader(
     engine: { diskLevels: () => Promise.resolve({ data: { free, total: { bytes: 100, inodes: 100 } } }) },
     diskReserve: 0.05,
   }));
-  const scope = { name: "shop", covers: (name: string) => name === "shop" },
+  const requireShare = () => {
+    if (!hasShare) throw new RuntimeError("exhausted", "no share");
+  };
+  const scope = { name: "shop", covers: (name: string) => name === "shop", requireShare },
     { signal } = new AbortController();
   return async (name) => (await images.load(ReadableStream.from([]), { name, scope, signal }))[0].name;
 }
@@ -53,14 +57,9 @@ Deno.test("a scope loads only under the names of its builds", async () => {
 });
 
 Deno.test("the built images of a scope are limited, and evict no others", async () => {
-  for (
-    const names of [built("shop", MAX_SCOPE_IMAGES), [
-      ...built("shop", 1),
-      ...built("blog", MAX_BUILT_IMAGES - 1),
-    ]]
-  ) {
-    await loader({ names })("hypercore.internal/shop/s0");
-    await assert.rejects(loader({ names })("hypercore.internal/shop/new"), { code: "exhausted" });
+  for (const node of [{ names: built("shop", MAX_SCOPE_IMAGES) }, { names: built("shop", 1), hasShare: false }]) {
+    await loader(node)("hypercore.internal/shop/s0");
+    await assert.rejects(loader(node)("hypercore.internal/shop/new"), { code: "exhausted" });
   }
 });
 
@@ -72,7 +71,7 @@ Deno.test("a hundred full scopes leave room for another", async () => {
   await loader({ names: built("blog", MAX_LOADED_IMAGES) })(name);
 });
 
-Deno.test("a load with a scope ends when the disk is down to its reserve", async () => {
+Deno.test("a load with a scope ends when the disk is down to twice its reserve", async () => {
   using time = new FakeTime();
   for (const resource of ["bytes", "inodes"] as const) {
     const free = { bytes: 50, inodes: 50 }, load = loader({ free, work: new Promise(() => {}) });
@@ -81,7 +80,7 @@ Deno.test("a load with a scope ends when the disk is down to its reserve", async
       message: /too little free space/,
     });
     await time.tick(1_000);
-    free[resource] = 4;
+    free[resource] = 9;
     await time.tick(1_000);
     await refused;
   }

@@ -8,7 +8,7 @@
  * @module
  */
 import * as volume from "../../../proto/gen/hypercore/v1/volume_pb.ts";
-import { all, denied, exampleName, type FieldRules, rules, type Scope } from "../../rpc/scope.ts";
+import { all, denied, exampleName, type FieldRules, ONE_RECORD, rules, type Scope } from "../../rpc/scope.ts";
 import type { VolumeRecords } from "./volume_records.ts";
 
 /**
@@ -39,7 +39,13 @@ export const VOLUME_FIELDS: FieldRules = [
   }),
   rules(volume.AcknowledgeVolumeRequestSchema, { name: ownVolume }),
   rules(volume.ImportVolumeRequestSchema, { start: "nested", ...all("free", "data end") }),
-  rules(volume.ImportVolumeStartSchema, { name: ownVolume, node: "free" }),
+  rules(volume.ImportVolumeStartSchema, {
+    name({ name }, scope) {
+      requireOwn(name, scope);
+      scope.requireShare("volumes", { added: ONE_RECORD, action: `create volume "${name.slice(0, 128)}"` });
+    },
+    node: "free",
+  }),
 ];
 
 /**
