@@ -21,8 +21,15 @@ if (!admin) throw new Error("Set HYPERCORE_TOKEN to a token with the role admin"
 const tenant = `demo${crypto.randomUUID().slice(0, 8)}`;
 const scope = `${tenant}-*`;
 const application = `${tenant}-shop`;
-/** Prices in cents. */
-const PRICE = { cpuSecond: 0.001, memoryGibHour: 0.5, volumeGibHour: 0.02 };
+/** Prices in cents, for one unit of each figure. */
+const PRICES = {
+  cpuSeconds: 0.0005,
+  reservedCpuSeconds: 0.0002,
+  reservedMemoryGibHours: 0.5,
+  volumeGibHours: 0.02,
+  fileGibHours: 0.02,
+  externalOutBytes: 1e-9,
+};
 
 function connect<Service extends DescService>(service: Service, token: string): Client<Service> {
   const transport = createConnectTransport({
@@ -80,9 +87,9 @@ async function printBill(token: string): Promise<void> {
     encoding: "utf8",
   });
   const { result, usage } = JSON.parse(verified);
-  for (const { name, cpuSeconds, memoryGibHours, volumeGibHours } of usage) {
-    const cents = cpuSeconds * PRICE.cpuSecond + memoryGibHours * PRICE.memoryGibHour +
-      volumeGibHours * PRICE.volumeGibHour;
+  for (const used of usage) {
+    const { name, cpuSeconds } = used;
+    const cents = Object.entries(PRICES).reduce((sum, [figure, price]) => sum + used[figure] * price, 0);
     console.log(
       `Bill for ${name}: ${cpuSeconds} CPU seconds, ${cents.toFixed(6)} cents (${path} is ${result})`,
     );

@@ -9,8 +9,8 @@ import { scopeCovers } from "../../spec/scope_names.ts";
 import { isSameBytes, verifyClaim } from "../beacon/identity.ts";
 import { parseIdentity } from "../proof/export.ts";
 import type { Meter } from "./meter.ts";
-import { readUsage } from "./record.ts";
-import { type DayContent, dayKey, type UsageStore } from "./store.ts";
+import { readUsage, withoutSupplement } from "./record.ts";
+import { type DayContent, dayKey, type DayPart, type UsageStore } from "./store.ts";
 
 /** Maximum size of the records of one day that a node accepts as a copy, in bytes. */
 const MAX_DAY_BYTES = 64 << 20;
@@ -37,11 +37,14 @@ export function copyService(
     async listDays({ refresh }) {
       const { store, meter } = await local();
       const problem = refresh ? await meter.save({ ifChanged: true }).then(() => "", reasonOf) : "";
-      return { days: store.days(), problem, keepsFromMs: store.keepsFromMs };
+      return { days: store.days(), problem, keepsFromMs: store.keepsFromMs, acceptsSupplements: true };
     },
-    async *read({ days, names }) {
+    async *read({ days, names, acceptsSupplements }) {
       const { store } = await local();
-      for (const day of days) yield* store.read(day, (name) => names === "" || scopeCovers(names, name));
+      for (const day of days) {
+        const parts = store.read(day, (name) => names === "" || scopeCovers(names, name));
+        yield* acceptsSupplements ? parts : withoutSupplements(parts);
+      }
     },
     async store(parts) {
       const { store } = await local();
@@ -93,8 +96,10 @@ async function sendToFirst(
       const listed = await client.listDays({}, { signal });
       const stored = new Map(listed.days.map((day) => [dayKey(day), day]));
       for (const day of days.toSorted((a, b) => b.dayMs - a.dayMs)) {
-        if (day.dayMs < listed.keepsFromMs || !isNewer(day, stored.get(dayKey(day)))) continue;
-        await client.store(store.read(day), { signal, timeoutMs: SEND_MS });
+        const sent = { ...day, hasSupplements: day.hasSupplements && listed.acceptsSupplements };
+        if (day.dayMs < listed.keepsFromMs || !isNewer(sent, stored.get(dayKey(day)))) continue;
+        const parts = listed.acceptsSupplements ? store.read(day) : withoutSupplements(store.read(day));
+        await client.store(parts, { signal, timeoutMs: SEND_MS });
       }
       return true;
     } catch (error) {
@@ -106,9 +111,16 @@ async function sendToFirst(
   return false;
 }
 
-/** Reports whether `day` is a later version than `other`. */
+async function* withoutSupplements(parts: AsyncIterable<DayPart>): AsyncGenerator<DayPart> {
+  for await (const { day, identity, records } of parts) {
+    yield { day: { ...day, hasSupplements: false }, identity, records: records.map(withoutSupplement) };
+  }
+}
+
+/** Reports whether `day` is a later version than `other`, or has the supplements that `other` lacks. */
 export function isNewer(day: UsageDay, other: UsageDay | undefined): boolean {
-  return other === undefined || day.writtenMs > other.writtenMs;
+  return other === undefined || day.writtenMs > other.writtenMs ||
+    day.writtenMs === other.writtenMs && day.hasSupplements && !other.hasSupplements;
 }
 
 /**

@@ -19,6 +19,8 @@ export function busyDay(node: string, { name, dayMs }: { name: string; dayMs: nu
     memory_kib_s: hours(471_859_200),
     network_in_bytes: hours(1_234_567),
     network_out_bytes: hours(12_345_678),
+    external_out_bytes: hours(2_000_000),
+    reserved_cpu_ms: hours(HOUR_MS / 2),
     volumes: [{ id: `${name}_data`, kib: hours(1 << 20) }],
   };
 }

@@ -1,6 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import { type Usage, UsageSchema } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
-import { emptyHours, type Figure, FIGURES, HOUR_MS, type UsageBody } from "./record.ts";
+import { emptyHours, type Figure, FIGURE_TABLE, FIGURES, HOUR_MS, type UsageBody } from "./record.ts";
 import { compareTexts } from "../../../runtime/lib/text.ts";
 
 const KIB_PER_GIB = 1 << 20;
@@ -57,12 +57,11 @@ export class UsageTotals {
         create(UsageSchema, {
           name: total.name,
           ownedSinceMs: total.ownedSinceMs,
-          runningSeconds: total.running_ms / 1e3,
-          cpuSeconds: total.cpu_us / 1e6,
-          memoryGibHours: total.memory_kib_s / KIB_PER_GIB / 3_600,
           volumeGibHours: total.volumeKibHours / KIB_PER_GIB,
-          networkInBytes: total.network_in_bytes,
-          networkOutBytes: total.network_out_bytes,
+          ...Object.fromEntries(FIGURES.map((figure) => {
+            const { field, per } = FIGURE_TABLE[figure];
+            return [field, total[figure] / per];
+          })),
         })
       );
   }

@@ -2,6 +2,7 @@ import { type JsonObject, toJson } from "@bufbuild/protobuf";
 import {
   type GetUsageResponse,
   GetUsageResponseSchema,
+  type Usage,
   UsageService,
 } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
 import { gapText } from "../../../runtime/lib/wording/usage_text.ts";
@@ -17,6 +18,20 @@ export interface UsageOptions extends ClientOptions {
   json?: true;
   export?: string;
 }
+
+const COLUMNS: Record<string, (usage: Usage) => string> = {
+  "RUNNING H": ({ runningSeconds }) => (runningSeconds / 3_600).toFixed(3),
+  "CPU S": ({ cpuSeconds }) => cpuSeconds.toFixed(1),
+  "MEMORY GIB-H": ({ memoryGibHours }) => memoryGibHours.toFixed(3),
+  "VOLUMES GIB-H": ({ volumeGibHours }) => volumeGibHours.toFixed(3),
+  "NET IN": ({ networkInBytes }) => formatBytes(networkInBytes),
+  "NET OUT": ({ networkOutBytes }) => formatBytes(networkOutBytes),
+  "EXTERNAL IN": ({ externalInBytes }) => formatBytes(externalInBytes),
+  "EXTERNAL OUT": ({ externalOutBytes }) => formatBytes(externalOutBytes),
+  "FILES GIB-H": ({ fileGibHours }) => fileGibHours.toFixed(3),
+  "RESERVED CPU S": ({ reservedCpuSeconds }) => reservedCpuSeconds.toFixed(1),
+  "RESERVED GIB-H": ({ reservedMemoryGibHours }) => reservedMemoryGibHours.toFixed(3),
+};
 
 /** Runs `hypercore usage [APP]`. Prints what applications and single workloads have used in a period. */
 export async function usage(name: string | undefined, options: UsageOptions, io: Io): Promise<void> {
@@ -45,14 +60,9 @@ export function usageText(report: GetUsageResponse): string {
   const period = `from ${minute(report.sinceMs)} to ${minute(report.untilMs)}`;
   const rows = report.usage.map((each) => [
     each.ownedSinceMs > 0 ? `${each.name} (since ${minute(each.ownedSinceMs)})` : each.name,
-    (each.runningSeconds / 3_600).toFixed(3),
-    each.cpuSeconds.toFixed(1),
-    each.memoryGibHours.toFixed(3),
-    each.volumeGibHours.toFixed(3),
-    formatBytes(each.networkInBytes),
-    formatBytes(each.networkOutBytes),
+    ...Object.values(COLUMNS).map((format) => format(each)),
   ]);
-  const header = ["NAME", "RUNNING H", "CPU S", "MEMORY GIB-H", "VOLUMES GIB-H", "NET IN", "NET OUT"];
+  const header = ["NAME", ...Object.keys(COLUMNS)];
   const totals = rows.length > 0
     ? `Usage ${period}:\n${formatTable(header, rows)}`
     : `No usage is recorded ${period}.\n`;

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/usage.proto.
  */
 export const file_hypercore_v1_usage: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvdXNhZ2UucHJvdG8SDGh5cGVyY29yZS52MSIjChNFeHBvcnRVc2FnZVJlc3BvbnNlEgwKBGZpbGUYASABKAwiQwoPR2V0VXNhZ2VSZXF1ZXN0EgwKBG5hbWUYASABKAkSEAoIc2luY2VfbXMYAiABKAESEAoIdW50aWxfbXMYAyABKAEigAEKEEdldFVzYWdlUmVzcG9uc2USEAoIc2luY2VfbXMYASABKAESEAoIdW50aWxfbXMYAiABKAESIgoFdXNhZ2UYAyADKAsyEy5oeXBlcmNvcmUudjEuVXNhZ2USJAoEZ2FwcxgEIAMoCzIWLmh5cGVyY29yZS52MS5Vc2FnZUdhcCLEAQoFVXNhZ2USDAoEbmFtZRgBIAEoCRIWCg5vd25lZF9zaW5jZV9tcxgCIAEoARIXCg9ydW5uaW5nX3NlY29uZHMYAyABKAESEwoLY3B1X3NlY29uZHMYBCABKAESGAoQbWVtb3J5X2dpYl9ob3VycxgFIAEoARIYChB2b2x1bWVfZ2liX2hvdXJzGAYgASgBEhgKEG5ldHdvcmtfaW5fYnl0ZXMYByABKAESGQoRbmV0d29ya19vdXRfYnl0ZXMYCCABKAEibAoIVXNhZ2VHYXASDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEhAKCHNpbmNlX21zGAMgASgBEhAKCHVudGlsX21zGAQgASgBEg4KBnJlYXNvbhgFIAEoCRINCgVuYW1lcxgGIAMoCSK2AQoIVXNhZ2VEYXkSDwoHbm9kZV9pZBgBIAEoCRIRCglub2RlX25hbWUYAiABKAkSDgoGZGF5X21zGAMgASgBEhAKCGZpcnN0X21zGAQgASgBEhQKDHdhc191cGdyYWRlZBgFIAEoCBISCgp3cml0dGVuX21zGAYgASgBEg8KB2lzX2xhc3QYByABKAgSEgoKY291bnRlZF9tcxgIIAEoARIVCg1zdW1zX2J5X3Njb3BlGAkgASgIIicKFExpc3RVc2FnZURheXNSZXF1ZXN0Eg8KB3JlZnJlc2gYASABKAgiZQoVTGlzdFVzYWdlRGF5c1Jlc3BvbnNlEiQKBGRheXMYASADKAsyFi5oeXBlcmNvcmUudjEuVXNhZ2VEYXkSDwoHcHJvYmxlbRgCIAEoCRIVCg1rZWVwc19mcm9tX21zGAMgASgBIkcKEFJlYWRVc2FnZVJlcXVlc3QSJAoEZGF5cxgBIAMoCzIWLmh5cGVyY29yZS52MS5Vc2FnZURheRINCgVuYW1lcxgCIAEoCSJTCglVc2FnZVBhcnQSIwoDZGF5GAEgASgLMhYuaHlwZXJjb3JlLnYxLlVzYWdlRGF5EhAKCGlkZW50aXR5GAIgASgJEg8KB3JlY29yZHMYAyADKAkiFAoSU3RvcmVVc2FnZVJlc3BvbnNlMqABCgxVc2FnZVNlcnZpY2USRAoDR2V0Eh0uaHlwZXJjb3JlLnYxLkdldFVzYWdlUmVxdWVzdBoeLmh5cGVyY29yZS52MS5HZXRVc2FnZVJlc3BvbnNlEkoKBkV4cG9ydBIdLmh5cGVyY29yZS52MS5HZXRVc2FnZVJlcXVlc3QaIS5oeXBlcmNvcmUudjEuRXhwb3J0VXNhZ2VSZXNwb25zZTLwAQoQVXNhZ2VDb3B5U2VydmljZRJTCghMaXN0RGF5cxIiLmh5cGVyY29yZS52MS5MaXN0VXNhZ2VEYXlzUmVxdWVzdBojLmh5cGVyY29yZS52MS5MaXN0VXNhZ2VEYXlzUmVzcG9uc2USQQoEUmVhZBIeLmh5cGVyY29yZS52MS5SZWFkVXNhZ2VSZXF1ZXN0GhcuaHlwZXJjb3JlLnYxLlVzYWdlUGFydDABEkQKBVN0b3JlEhcuaHlwZXJjb3JlLnYxLlVzYWdlUGFydBogLmh5cGVyY29yZS52MS5TdG9yZVVzYWdlUmVzcG9uc2UoAWIGcHJvdG8z");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvdXNhZ2UucHJvdG8SDGh5cGVyY29yZS52MSIjChNFeHBvcnRVc2FnZVJlc3BvbnNlEgwKBGZpbGUYASABKAwiQwoPR2V0VXNhZ2VSZXF1ZXN0EgwKBG5hbWUYASABKAkSEAoIc2luY2VfbXMYAiABKAESEAoIdW50aWxfbXMYAyABKAEigAEKEEdldFVzYWdlUmVzcG9uc2USEAoIc2luY2VfbXMYASABKAESEAoIdW50aWxfbXMYAiABKAESIgoFdXNhZ2UYAyADKAsyEy5oeXBlcmNvcmUudjEuVXNhZ2USJAoEZ2FwcxgEIAMoCzIWLmh5cGVyY29yZS52MS5Vc2FnZUdhcCLUAgoFVXNhZ2USDAoEbmFtZRgBIAEoCRIWCg5vd25lZF9zaW5jZV9tcxgCIAEoARIXCg9ydW5uaW5nX3NlY29uZHMYAyABKAESEwoLY3B1X3NlY29uZHMYBCABKAESGAoQbWVtb3J5X2dpYl9ob3VycxgFIAEoARIYChB2b2x1bWVfZ2liX2hvdXJzGAYgASgBEhgKEG5ldHdvcmtfaW5fYnl0ZXMYByABKAESGQoRbmV0d29ya19vdXRfYnl0ZXMYCCABKAESGQoRZXh0ZXJuYWxfaW5fYnl0ZXMYCSABKAESGgoSZXh0ZXJuYWxfb3V0X2J5dGVzGAogASgBEhwKFHJlc2VydmVkX2NwdV9zZWNvbmRzGAsgASgBEiEKGXJlc2VydmVkX21lbW9yeV9naWJfaG91cnMYDCABKAESFgoOZmlsZV9naWJfaG91cnMYDSABKAEibAoIVXNhZ2VHYXASDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEhAKCHNpbmNlX21zGAMgASgBEhAKCHVudGlsX21zGAQgASgBEg4KBnJlYXNvbhgFIAEoCRINCgVuYW1lcxgGIAMoCSLPAQoIVXNhZ2VEYXkSDwoHbm9kZV9pZBgBIAEoCRIRCglub2RlX25hbWUYAiABKAkSDgoGZGF5X21zGAMgASgBEhAKCGZpcnN0X21zGAQgASgBEhQKDHdhc191cGdyYWRlZBgFIAEoCBISCgp3cml0dGVuX21zGAYgASgBEg8KB2lzX2xhc3QYByABKAgSEgoKY291bnRlZF9tcxgIIAEoARIVCg1zdW1zX2J5X3Njb3BlGAkgASgIEhcKD2hhc19zdXBwbGVtZW50cxgKIAEoCCInChRMaXN0VXNhZ2VEYXlzUmVxdWVzdBIPCgdyZWZyZXNoGAEgASgIIoIBChVMaXN0VXNhZ2VEYXlzUmVzcG9uc2USJAoEZGF5cxgBIAMoCzIWLmh5cGVyY29yZS52MS5Vc2FnZURheRIPCgdwcm9ibGVtGAIgASgJEhUKDWtlZXBzX2Zyb21fbXMYAyABKAESGwoTYWNjZXB0c19zdXBwbGVtZW50cxgEIAEoCCJkChBSZWFkVXNhZ2VSZXF1ZXN0EiQKBGRheXMYASADKAsyFi5oeXBlcmNvcmUudjEuVXNhZ2VEYXkSDQoFbmFtZXMYAiABKAkSGwoTYWNjZXB0c19zdXBwbGVtZW50cxgDIAEoCCJTCglVc2FnZVBhcnQSIwoDZGF5GAEgASgLMhYuaHlwZXJjb3JlLnYxLlVzYWdlRGF5EhAKCGlkZW50aXR5GAIgASgJEg8KB3JlY29yZHMYAyADKAkiFAoSU3RvcmVVc2FnZVJlc3BvbnNlMqABCgxVc2FnZVNlcnZpY2USRAoDR2V0Eh0uaHlwZXJjb3JlLnYxLkdldFVzYWdlUmVxdWVzdBoeLmh5cGVyY29yZS52MS5HZXRVc2FnZVJlc3BvbnNlEkoKBkV4cG9ydBIdLmh5cGVyY29yZS52MS5HZXRVc2FnZVJlcXVlc3QaIS5oeXBlcmNvcmUudjEuRXhwb3J0VXNhZ2VSZXNwb25zZTLwAQoQVXNhZ2VDb3B5U2VydmljZRJTCghMaXN0RGF5cxIiLmh5cGVyY29yZS52MS5MaXN0VXNhZ2VEYXlzUmVxdWVzdBojLmh5cGVyY29yZS52MS5MaXN0VXNhZ2VEYXlzUmVzcG9uc2USQQoEUmVhZBIeLmh5cGVyY29yZS52MS5SZWFkVXNhZ2VSZXF1ZXN0GhcuaHlwZXJjb3JlLnYxLlVzYWdlUGFydDABEkQKBVN0b3JlEhcuaHlwZXJjb3JlLnYxLlVzYWdlUGFydBogLmh5cGVyY29yZS52MS5TdG9yZVVzYWdlUmVzcG9uc2UoAWIGcHJvdG8z");
 
 /**
  * @generated from message hypercore.v1.ExportUsageResponse
@@ -153,6 +153,8 @@ export type Usage = Message<"hypercore.v1.Usage"> & {
   volumeGibHours: number;
 
   /**
+   * All traffic, also within the cluster.
+   *
    * @generated from field: double network_in_bytes = 7;
    */
   networkInBytes: number;
@@ -161,6 +163,37 @@ export type Usage = Message<"hypercore.v1.Usage"> & {
    * @generated from field: double network_out_bytes = 8;
    */
   networkOutBytes: number;
+
+  /**
+   * The part of that traffic that was with the internet, or with clients of the proxy and of published ports.
+   *
+   * @generated from field: double external_in_bytes = 9;
+   */
+  externalInBytes: number;
+
+  /**
+   * @generated from field: double external_out_bytes = 10;
+   */
+  externalOutBytes: number;
+
+  /**
+   * The limits of CPUs and of memory, multiplied by the running time. A workload without a limit adds nothing.
+   *
+   * @generated from field: double reserved_cpu_seconds = 11;
+   */
+  reservedCpuSeconds: number;
+
+  /**
+   * @generated from field: double reserved_memory_gib_hours = 12;
+   */
+  reservedMemoryGibHours: number;
+
+  /**
+   * Size of the files outside volumes, with the log, multiplied by time.
+   *
+   * @generated from field: double file_gib_hours = 13;
+   */
+  fileGibHours: number;
 };
 
 /**
@@ -283,6 +316,13 @@ export type UsageDay = Message<"hypercore.v1.UsageDay"> & {
    * @generated from field: bool sums_by_scope = 9;
    */
   sumsByScope: boolean;
+
+  /**
+   * Whether the records have their supplements, which release 0.6.0 neither writes nor accepts.
+   *
+   * @generated from field: bool has_supplements = 10;
+   */
+  hasSupplements: boolean;
 };
 
 /**
@@ -333,6 +373,13 @@ export type ListUsageDaysResponse = Message<"hypercore.v1.ListUsageDaysResponse"
    * @generated from field: double keeps_from_ms = 3;
    */
   keepsFromMs: number;
+
+  /**
+   * Whether the node stores records with supplements.
+   *
+   * @generated from field: bool accepts_supplements = 4;
+   */
+  acceptsSupplements: boolean;
 };
 
 /**
@@ -359,6 +406,13 @@ export type ReadUsageRequest = Message<"hypercore.v1.ReadUsageRequest"> & {
    * @generated from field: string names = 2;
    */
   names: string;
+
+  /**
+   * Whether the caller can read records with supplements.
+   *
+   * @generated from field: bool accepts_supplements = 3;
+   */
+  acceptsSupplements: boolean;
 };
 
 /**
