@@ -7,6 +7,7 @@ import type { RuntimeSelection, VmInfo } from "./contract/runtimes.ts";
 import type { DiskAmount, DiskLevel, DiskLevels, DiskUsage } from "./kernel/disk_level.ts";
 import type { ImageHealthcheck, PullProgress, SignatureRule } from "./contract/images.ts";
 import type { LogLimits, LogOwner } from "./contract/logs.ts";
+import type { LinkTraffic } from "./network/contract.ts";
 import type { NetworkRules } from "./contract/network_rules.ts";
 import type { ContainerMount, DeviceRequest, ExtraHost, RamFile } from "./contract/container_options.ts";
 
@@ -119,6 +120,8 @@ export interface ContainerEngine extends AsyncDisposable {
    * Takes about 0.1 ms per container, because it reads the kernel's counters instead of querying containerd.
    */
   usage(containers: readonly Pick<ContainerInfo, "id" | "pid">[]): Promise<Map<string, ContainerUsage>>;
+  /** Returns the counters of the containers' links, and once those of each link that has been removed. */
+  traffic(): Promise<LinkTraffic[]>;
   /**
    * Returns the disk space and inodes that a container uses on the node. Can be slow, because it visits every
    * file. Throws `not-found`, and `unavailable` while one of the container's mirrored volumes is not mounted.

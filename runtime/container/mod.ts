@@ -60,6 +60,7 @@ import { wasFenced } from "./fence.ts";
 import { Footprints } from "./footprints.ts";
 import { awaitThaw, isFrozen } from "./frozen.ts";
 import { collectGarbage, Leftovers } from "./garbage.ts";
+import type { LinkTraffic } from "../network/contract.ts";
 import { TaskMetrics } from "./metrics.ts";
 import { inDifferentNetworkNamespaces } from "./network_modes.ts";
 import { PauseCleanupProcesses } from "./pause_cleanup.ts";
@@ -325,6 +326,10 @@ export class ContainerdEngine implements ContainerEngine {
     const measured = await measureContainers(containers, { namespace, files: this.#counters });
     this.#context.vms.correctUsage(measured);
     return measured;
+  }
+
+  traffic(): Promise<LinkTraffic[]> {
+    return this.#context.network.traffic();
   }
 
   async diskUsage(id: string, options: { signal?: AbortSignal } = {}): Promise<DiskUsage> {

@@ -1,4 +1,5 @@
 import type { ContainerInfo, ContainerUsage } from "../engine.ts";
+import { parseInterfaces } from "../kernel/interface_counters.ts";
 import { nextTurn } from "../lib/async.ts";
 import { CONTROL_TAP, DATA_TAP } from "../network/taps.ts";
 import { CgroupMetrics, type CgroupMetricsOptions } from "./cgroup_metrics.ts";
@@ -34,11 +35,10 @@ export async function measureContainers(
 /** Sums the traffic of all interfaces in /proc/PID/net/dev except the loopback and the tap devices of a virtual machine. */
 function parseNetwork(text: string): Pick<ContainerUsage, "networkInBytes" | "networkOutBytes"> {
   const usage = { networkInBytes: 0, networkOutBytes: 0 };
-  for (const [, name, counters] of text.matchAll(/^ *([^\s:]+):(.+)$/gm)) {
+  for (const [name, { receivedBytes, sentBytes }] of parseInterfaces(text)) {
     if (["lo", DATA_TAP.name, CONTROL_TAP.name].includes(name)) continue;
-    const values = counters.trim().split(/ +/);
-    usage.networkInBytes += Number(values[0]);
-    usage.networkOutBytes += Number(values[8]);
+    usage.networkInBytes += receivedBytes;
+    usage.networkOutBytes += sentBytes;
   }
   return usage;
 }

@@ -20,6 +20,7 @@ import {
 } from "./cni.ts";
 import {
   type ContainerNetwork,
+  type LinkTraffic,
   type Network,
   type NetworkAttachOptions,
   type NetworkGarbage,
@@ -209,6 +210,10 @@ export class Attachments implements Network {
   get(id: string): Promise<ContainerNetwork | undefined> {
     checkId(id);
     return this.#existing(id);
+  }
+
+  traffic(): Promise<LinkTraffic[]> {
+    return this.#state.traffic.read(async () => (await this.#state.records.all()).flatMap(countedLink));
   }
 
   async check(id: string, signal?: AbortSignal): Promise<void> {
@@ -436,6 +441,7 @@ export class Attachments implements Network {
     const result = record?.result;
     const call = this.#caller({ cniId, netnsPath: isUsable ? this.#state.netns.path(id) : "" });
     if (link) this.#state.links.forget(link);
+    if (link) this.#state.traffic.keepLast(countedLink(record));
     if (isUsable) await this.#state.links.remove(this.#state.netns.path(id));
     // Delete the conntrack entries before freeing the address. Otherwise, the next container with that
     // address would inherit connections that the firewall had allowed for this one.
@@ -497,6 +503,14 @@ export class Attachments implements Network {
         signal: context.signal,
       });
   }
+}
+
+/** Returns the link whose traffic counts for a workload, if the network has one. */
+function countedLink(record: NetworkRecord): { id: string; link: string }[] {
+  const { id } = record;
+  const link = completeLink(record)?.hostInterface;
+  const isOwn = id === TRIAL_ID || isPreparedId(id) || id.startsWith(PROBE_ID_PREFIX);
+  return link === undefined || isOwn ? [] : [{ id, link }];
 }
 
 /** Reports whether a container id can be a file name, a namespace name and a CNI container id (specification 1.0.0, section 2). */

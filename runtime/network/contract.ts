@@ -55,6 +55,19 @@ export interface NetworkAttachOptions {
   onAddress?: (container: ContainerNetwork) => void;
 }
 
+/** What a container has received and sent over one link. A counter restarts at zero if another program removes it. */
+export interface LinkTraffic {
+  /** Id of the container. */
+  id: string;
+  /** Identifies the link. A container keeps it across restarts, unless it gets a new network. */
+  link: string;
+  networkInBytes: number;
+  networkOutBytes: number;
+  /** The part that came from the internet, or from clients of the proxy and of published ports. */
+  externalInBytes: number;
+  externalOutBytes: number;
+}
+
 /** Numbers of objects removed by {@linkcode Network.collectGarbage}. */
 export interface NetworkGarbage {
   netns: number;
@@ -85,6 +98,8 @@ export interface Network {
    * exited. Idempotent.
    */
   detach(id: string): Promise<void>;
+  /** Returns the last counters of the links that were removed since the previous call, and then the current ones. */
+  traffic(): Promise<LinkTraffic[]>;
   /** Returns the network of a container; undefined if it is missing or incomplete. */
   get(id: string): Promise<ContainerNetwork | undefined>;
   /**

@@ -171,6 +171,7 @@ export class HostNetwork {
     ];
     for (const table of this.#tables.values()) results.push(await table.restore().catch(note));
     results.push(await this.#ports.restoreFragmenting());
+    await this.#state.traffic.ensure().catch(note);
     if (errors.length > 0) throw errors[0];
     return results.includes(true);
   }

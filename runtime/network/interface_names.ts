@@ -9,9 +9,11 @@ export const INTERFACE_PREFIX = "hc-";
 /** Name of the container's interface in its network namespace. */
 export const CONTAINER_INTERFACE = "eth0";
 
+export const VETH_PREFIX = `${INTERFACE_PREFIX}v`;
+
 /** Returns a random name for the node's end of a container's veth pair, such as `hc-v0a1b2c3d4e`. */
 export function newVethName(): string {
-  return `${INTERFACE_PREFIX}v${crypto.getRandomValues(new Uint8Array(5)).toHex()}`;
+  return `${VETH_PREFIX}${crypto.getRandomValues(new Uint8Array(5)).toHex()}`;
 }
 
 /** Name of the interface that leads to the subnets of other nodes. */

@@ -16,8 +16,10 @@ import { VethLinks } from "./links.ts";
 import { NetnsDriver } from "./netns.ts";
 import { NetworkRecords } from "./records.ts";
 import { type WriteSysctl, writeSysctl } from "./routing.ts";
+import { tableName } from "./ruleset.ts";
 import type { SharedState } from "./shared_state.ts";
 import { DEFAULT_VIRTUAL_NETWORK, parseSubnet } from "./subnet.ts";
+import { TrafficCounters } from "./traffic.ts";
 
 export interface ContainerNetworksOptions {
   /** Directory for the containers' IP address leases, and for the results of the CNI plugins. */
@@ -61,6 +63,7 @@ export function containerNetworks(options: ContainerNetworksOptions): ContainerN
     netns: new NetnsDriver({ mounts }),
     links: new VethLinks({ subnet, run, writeSysctl: write }),
     isolation: new Isolation({ subnet, virtualNetwork, proxyHosts, run }),
+    traffic: new TrafficCounters({ table: `${tableName(subnet)}_traffic`, run }),
     containerLocks: new KeyedLock(),
     tableLock: new SharedLock(),
   };

@@ -41,11 +41,12 @@ export class Nft {
   }
 
   /** Lists the table or one of its chains; undefined if it does not exist. Throws `failed`. */
-  async list(options: { chain?: string; signal?: AbortSignal } = {}): Promise<string | undefined> {
-    const { chain, signal } = options;
+  async list(options: { chain?: string; hasCounters?: boolean; signal?: AbortSignal } = {}): Promise<string | undefined> {
+    const { chain, hasCounters, signal } = options;
     const { table } = this.options;
     const what = chain === undefined ? ["table", this.family, table] : ["chain", this.family, table, chain];
-    const result = await this.#run(["--stateless", "--numeric-protocol", "list", ...what], { signal });
+    const flags = [...hasCounters ? [] : ["--stateless"], "--numeric-protocol"];
+    const result = await this.#run([...flags, "list", ...what], { signal });
     if (result.code === 0) return result.stdout;
     if (/No such file or directory/.test(result.stderr)) return undefined;
     throw this.#error("list", await this.#reason(result));

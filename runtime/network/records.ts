@@ -103,12 +103,12 @@ export class NetworkRecords {
    * plugins. The two ids differ if the network was created in advance, under a placeholder id.
    */
   async owners(): Promise<Map<string, string>> {
-    return new Map((await this.#all()).map(({ id, cniId }) => [cniId ?? id, id]));
+    return new Map((await this.all()).map(({ id, cniId }) => [cniId ?? id, id]));
   }
 
   /** Returns the data that the nftables isolation rules need about each container that has an address. */
   async links(): Promise<IsolatedContainer[]> {
-    return (await this.#all()).flatMap((record) => isolatedContainer(record) ?? []);
+    return (await this.all()).flatMap((record) => isolatedContainer(record) ?? []);
   }
 
   /**
@@ -119,7 +119,7 @@ export class NetworkRecords {
     const id = this.#holders.get(address);
     const known = id === undefined ? undefined : await this.read(id);
     if (completeLink(known)?.address === address) return known;
-    const all = new Map((await this.#all()).map((record) => [completeLink(record)?.address, record]));
+    const all = new Map((await this.all()).map((record) => [completeLink(record)?.address, record]));
     this.#holders = new Map(all.entries().map(([each, { id }]) => [each, id]));
     return all.get(address);
   }
@@ -142,13 +142,13 @@ export class NetworkRecords {
 
   async #readRanges(): Promise<IdRanges> {
     const ranges = new IdRanges();
-    for (const { id, firstHostId, idGroup } of await this.#all()) {
+    for (const { id, firstHostId, idGroup } of await this.all()) {
       if (firstHostId !== undefined) ranges.adopt(id, { firstHostId, group: idGroup });
     }
     return ranges;
   }
 
-  async #all(): Promise<NetworkRecord[]> {
+  async all(): Promise<NetworkRecord[]> {
     const records = await Promise.all((await this.ids()).map((id) => this.read(id)));
     return records.filter((record) => record !== undefined);
   }

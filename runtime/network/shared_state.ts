@@ -4,6 +4,7 @@ import type { VethLinks } from "./links.ts";
 import type { NetnsDriver } from "./netns.ts";
 import type { NetworkRecords } from "./records.ts";
 import type { Subnet } from "./subnet.ts";
+import type { TrafficCounters } from "./traffic.ts";
 
 /** What the host's network and the containers' attachments both read and change. */
 export interface SharedState {
@@ -16,6 +17,7 @@ export interface SharedState {
   readonly netns: NetnsDriver;
   readonly links: VethLinks;
   readonly isolation: Isolation;
+  readonly traffic: TrafficCounters;
   /** Locks of the containers' networks, by container id. */
   readonly containerLocks: KeyedLock;
   /**

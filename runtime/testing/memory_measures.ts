@@ -7,6 +7,7 @@ import {
   sumOf,
 } from "../kernel/disk_level.ts";
 import type { ContainerInfo, ContainerMetrics, ContainerUsage } from "../engine.ts";
+import type { LinkTraffic } from "../network/contract.ts";
 import { MemoryFiles } from "./memory_engine.ts";
 
 /** Base class of `MemoryEngine` that simulates the containers' resource usage, files and pausing. */
@@ -20,6 +21,13 @@ export abstract class MemoryMeasures {
 
   diskUsage(id: string): Promise<DiskUsage> {
     return Promise.resolve({ layer: sumOf(), volumes: sumOf(), other: sumOf(), ...this.diskUsages.get(id) });
+  }
+
+  /** Simulated counters of the containers' links. */
+  readonly links: LinkTraffic[] = [];
+
+  traffic(): Promise<LinkTraffic[]> {
+    return Promise.resolve([...this.links]);
   }
 
   replacedMounts(_id: string): Promise<ReplacedMount[]> {
