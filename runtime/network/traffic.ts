@@ -14,7 +14,7 @@ import { Nft } from "./nft.ts";
 import { IS_PRIVATE, PUBLISHED_BIT } from "./tables.ts";
 
 /** Bit of the conntrack mark of connections to containers that this node opens for outside clients. */
-const RELAYED_BIT = 0x0800_0000;
+const RELAYED_BIT = 0x0080_0000;
 /** Maximum number of removed links whose counters wait for the next reading. */
 const MAX_REMOVED = 16_384;
 

@@ -308,7 +308,7 @@ export function nextBody(run: RunInfo, moment: Moment, tail?: ProofTail): ProofB
     prev: tail?.hash ?? ZERO_HASH,
     at_ms: Math.max(previous?.at_ms ?? 0, nowMs),
     started_at_ms: before?.started_at_ms ?? run.startedAtMs,
-    wall_ms: wallMs(run, moment, { before, ageMs: metrics?.ageMs }),
+    wall_ms: wallMs(run, { ...moment, metrics }, before),
     cpu_us: grown("cpu_us", metrics?.cpuUs),
     cpu_user_us: grown("cpu_user_us", metrics?.cpuUserUs),
     cpu_kernel_us: grown("cpu_kernel_us", metrics?.cpuKernelUs),
@@ -341,25 +341,22 @@ export function runtimeOf(hypervisorType: string): string {
 /**
  * Returns how long a workload has run since its last start, in milliseconds. While the process runs, this is
  * its age according to the kernel, minus the time that it existed before the workload was started. After the
- * exit, the duration is calculated from the workload's previous usage report (proof).
+ * exit, it is calculated from the previous proof, up to the exit or the final measurement. If neither is known,
+ * as after a power cut, the run ended with the previous proof.
  */
-function wallMs(
-  run: RunInfo,
-  moment: Moment,
-  known: { before: ProofBody | undefined; ageMs: number | undefined },
-): number {
-  const { before, ageMs } = known;
-  const { kind, nowMs, sinceLastMs, endedAtMs } = moment;
-  if (ageMs !== undefined) return Math.max(before?.wall_ms ?? 0, ageMs - (run.waitedMs ?? 0));
-  if (kind === "gone") return before?.wall_ms ?? 0;
-  // The previous proof already reported the workload's exit. The wait for its restart does not count as
-  // running time.
-  if (before?.kind === "exit") return before.wall_ms;
+function wallMs(run: RunInfo, moment: Moment, before: ProofBody | undefined): number {
+  const { kind, nowMs, sinceLastMs, endedAtMs, metrics } = moment;
+  const knownMs = before?.wall_ms ?? 0;
+  if (metrics?.ageMs !== undefined) return Math.max(knownMs, metrics.ageMs - (run.waitedMs ?? 0));
+  // The wait for a restart does not count as running time.
+  if (before?.kind === "exit") return knownMs;
+  const isUnmeasured = metrics === undefined && endedAtMs === undefined;
+  if (isUnmeasured && (kind === "stop" || kind === "gone" || sinceLastMs === undefined)) return knownMs;
+  const lastMs = metrics?.isLast && metrics.atMs > 0 ? metrics.atMs : nowMs;
   if (before !== undefined && sinceLastMs !== undefined) {
-    return before.wall_ms + Math.max(0, Math.round(sinceLastMs));
+    return knownMs + Math.max(0, Math.round(sinceLastMs - Math.max(0, nowMs - lastMs)));
   }
-  const fromMs = before?.at_ms ?? run.startedAtMs;
-  return (before?.wall_ms ?? 0) + Math.max(0, (endedAtMs ?? nowMs) - fromMs);
+  return knownMs + Math.max(0, (endedAtMs ?? lastMs) - (before?.at_ms ?? run.startedAtMs));
 }
 
 /**

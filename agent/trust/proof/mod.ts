@@ -44,6 +44,9 @@ import { type ProofObservation, ProofRecorder } from "./recorder.ts";
  */
 const EVENT_OF_VERDICT = { VALID: "proof-valid", INVALID: "log-invalid", UNKNOWN: undefined } as const;
 
+/** Age at which a run's memory is first measured again, in milliseconds. */
+const FIRST_SAMPLE_MS = 1_000;
+
 export interface ProofsOptions {
   config: AgentConfig;
   identity: NodeIdentity;
@@ -103,6 +106,7 @@ export function openProofs(
     logs,
     log,
     intervalMs: config.proofIntervalMs,
+    firstSampleMs: FIRST_SAMPLE_MS,
     nowMs: Date.now,
     monotonicMs: () => performance.now(),
     setTimer,

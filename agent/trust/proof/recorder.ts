@@ -7,7 +7,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { eventName } from "../../spec/replica_name.ts";
-import { allocatedBytes } from "../../spec/resources.ts";
+import { claimedBytes } from "../../spec/resources.ts";
 import type { WorkloadSpec } from "../../spec/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload, WorkloadEvent } from "../../workloads/workload.ts";
@@ -40,6 +40,11 @@ export interface ProofRecorderOptions {
   logs: ProofLogs;
   log: Log;
   intervalMs: number;
+  /**
+   * Age at which a run gets an additional proof, in milliseconds. More follow at twice the age, up to `intervalMs`,
+   * because the memory of a short run is known only from them. None by default.
+   */
+  firstSampleMs?: number;
   /** Returns the current time, milliseconds since the epoch. */
   nowMs: () => number;
   /** Returns the monotonic time, milliseconds. */
@@ -70,6 +75,7 @@ interface Tracked {
    * written a proof.
    */
   lastMs?: number;
+  cancelSample?: () => void;
 }
 
 /** Event to record in a proof, such as the start or exit of a workload. */
@@ -82,6 +88,8 @@ interface ProofEvent {
   exitCode?: number;
   /** Whether the workload's virtual machine has just been suspended. */
   isSuspended?: boolean;
+  /** Whether the proof is an additional one of a young run. It is not published by itself. */
+  isSample?: boolean;
 }
 
 /**
@@ -192,6 +200,7 @@ export class ProofRecorder implements AsyncDisposable {
     this.#closing.abort(cannot("record a proof", "canceled", "the agent is stopping"));
     this.#cancelTimer();
     this.#cancelNotification?.();
+    for (const { cancelSample } of this.#tracked.values()) cancelSample?.();
     await this.#watching;
     await this.settled();
   }
@@ -223,10 +232,9 @@ export class ProofRecorder implements AsyncDisposable {
       case "spawned":
       case "started":
       case "woken":
-        if (workload !== undefined) {
-          void this.#note({ id, kind: "start", workload, run: this.#runOf(workload) });
-        }
-        return;
+        if (workload === undefined) return;
+        void this.#note({ id, kind: "start", workload, run: this.#runOf(workload) });
+        return this.#sample(workload, { ageMs: 0 });
       case "exited":
       case "sleeping": {
         if (workload === undefined) return;
@@ -244,6 +252,7 @@ export class ProofRecorder implements AsyncDisposable {
         });
       }
       case "stopped":
+        this.#tracked.get(id)?.cancelSample?.();
         return void this.#note({ id, kind: "stop" });
     }
   }
@@ -266,7 +275,7 @@ export class ProofRecorder implements AsyncDisposable {
         ? `${VM_RUNTIME}/${vm.provider}/${vm.accelerator}`
         : container?.runtime ?? spec.runtime.name,
       milliCpus: spec.usesIdleCpus ? 0 : spec.milliCpus,
-      memoryLimitBytes: spec.usesFreeMemory ? 0 : allocatedBytes(spec),
+      memoryLimitBytes: spec.usesFreeMemory ? 0 : claimedBytes(spec),
       pid: container?.pid ?? 0,
     };
   }
@@ -326,7 +335,7 @@ export class ProofRecorder implements AsyncDisposable {
     tracked.lastMs = measuredMs;
     if (workload !== undefined) {
       workload.proof = proofMessage(entry);
-      this.#notify();
+      if (!proofEvent.isSample) this.#notify();
     }
     observe?.({ kind: "generated", durationMs: monotonicMs() - beganMs });
   }
@@ -341,6 +350,21 @@ export class ProofRecorder implements AsyncDisposable {
   }
 
   // ---- Timers for periodic proofs.
+
+  /** Schedules the next additional proof of a run that has the age `ageMs`. */
+  #sample(workload: Workload, { ageMs }: { ageMs: number }): void {
+    const { setTimer, intervalMs, firstSampleMs = Infinity } = this.#options;
+    const { id } = workload;
+    const tracked = this.#tracked.get(id);
+    const nextMs = 2 * ageMs || firstSampleMs;
+    if (tracked === undefined || nextMs >= intervalMs || this.#closing.signal.aborted) return;
+    tracked.cancelSample?.();
+    tracked.cancelSample = setTimer(() => {
+      if (workload.phase !== "running") return;
+      void this.#note({ id, kind: "interval", isSample: true, workload, run: this.#runOf(workload) });
+      this.#sample(workload, { ageMs: nextMs });
+    }, nextMs - ageMs);
+  }
 
   #arm(): void {
     const { setTimer, intervalMs } = this.#options;

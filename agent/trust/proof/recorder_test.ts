@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import type { ContainerMetrics } from "../../../runtime/engine.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import { canonicalJson } from "../../../runtime/lib/json.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
@@ -7,7 +8,7 @@ import { vmMemory } from "../../../runtime/vm/selection.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import { parseSpawn } from "../../spec/mod.ts";
 import { drain, FakeClock, request, settle, startManager } from "../../workloads/testing.ts";
-import { contradictionBetween, type ProofBody } from "./body.ts";
+import { contradictionBetween, nextBody, type ProofBody, type RunInfo } from "./body.ts";
 import { hashOf, MAX_LINE_BYTES, peekLine } from "./entry.ts";
 import { ProofLogs } from "./log.ts";
 import { verifyMessage } from "./message.ts";
@@ -19,7 +20,7 @@ import {
   specObject,
   TELL_DELAY_MS,
 } from "./recorder.ts";
-import { testLog } from "./testing.ts";
+import { firstBody, testLog } from "./testing.ts";
 
 const INTERVAL_MS = 60_000;
 
@@ -28,6 +29,7 @@ async function startRecorder(
   dir: string,
   parts: Partial<Awaited<ReturnType<typeof startManager>>> & {
     identity?: ReturnType<typeof memoryIdentity>;
+    firstSampleMs?: number;
   } = {},
 ) {
   const identity = parts.identity ?? memoryIdentity();
@@ -68,6 +70,7 @@ async function startRecorder(
         logs,
         log: silentLog,
         intervalMs: INTERVAL_MS,
+        firstSampleMs: parts.firstSampleMs,
         nowMs: () => clock.nowMs + skew.ms,
         monotonicMs: () => monotonic.ms,
         setTimer: clock.setTimer,
@@ -243,6 +246,56 @@ Deno.test("a restarted agent continues the hash chain", () =>
     const third = await startRecorder(dir, { clock, engine, identity, proxy });
     assert.deepEqual(await kinds(vanishes.id), ["start", "interval", "gone"]);
     await third.stop();
+  }));
+
+Deno.test("the time after a power cut is not running time", () =>
+  inTempDir(async (dir) => {
+    const first = await startRecorder(dir);
+    const { id } = await first.manager.spawn(request({ restart: "no" }));
+    await first.quiet();
+    await first.pass(INTERVAL_MS);
+    await first.stop();
+    const { clock, engine, identity, proxy } = first;
+    engine.reboot();
+    clock.nowMs += 100 * INTERVAL_MS;
+    const second = await startRecorder(dir, { clock, engine, identity, proxy });
+    await second.pass(INTERVAL_MS);
+    engine.failNext("metrics", cannot("measure", "not-found", "it is not running"));
+    await drain(clock, second.manager.stop(id));
+    await second.quiet();
+    const { kind, wall_ms } = (await second.bodies(id)).at(-1)!;
+    assert.deepEqual([kind, wall_ms], ["stop", INTERVAL_MS]);
+    assert.equal((await second.recorder.verify(id)).result, "VALID");
+    await second.stop();
+  }));
+
+Deno.test("a run that ends without an event counts until its final measurement", () => {
+  const run = { generation: 1, pid: 0 } as RunInfo;
+  const tail = { body: firstBody("n1", { at_ms: 60_000, wall_ms: 60_000 }), hash: "" };
+  const metrics = { atMs: 70_000, isLast: true } as ContainerMetrics;
+  const stop = nextBody(run, { kind: "stop", nowMs: 900_000, sinceLastMs: 840_000, metrics }, tail);
+  assert.equal(stop.wall_ms, 70_000);
+});
+
+Deno.test("a young run is measured each time that its age doubles", () =>
+  inTempDir(async (dir) => {
+    const node = await startRecorder(dir, { firstSampleMs: 1_000 });
+    const { id } = await node.manager.spawn(request());
+    await node.quiet();
+    for (const seconds of [1, 1, 2, 4, 8, 16, 28, 4, 56]) await node.pass(seconds * 1_000);
+    const ages = (await node.bodies(id)).map(({ wall_ms }) => wall_ms / 1_000);
+    assert.deepEqual(ages, [0, 1, 2, 4, 8, 16, 32, 60, 120]);
+    assert.equal((await node.recorder.verify(id)).result, "VALID");
+    await node.stop();
+  }));
+
+Deno.test("a proof has the memory limit of a service that reserves less", () =>
+  inTempDir(async (dir) => {
+    const node = await startRecorder(dir);
+    const { id } = await node.manager.spawn(request({ exceedsDefaults: true, memory: 1_024 }));
+    await node.quiet();
+    assert.equal((await node.bodies(id))[0].memory_limit_bytes, 2 ** 30);
+    await node.stop();
   }));
 
 Deno.test("clock changes produce no contradicting proofs", () =>
