@@ -39,7 +39,7 @@ export interface EngineContext {
   images: Images;
   network: Pick<
     Network,
-    "attach" | "pause" | "get" | "setRules" | "detach" | "collectGarbage"
+    "attach" | "pause" | "get" | "setRules" | "detach" | "traffic" | "collectGarbage"
   >;
   specs: Pick<
     HostSpecBuilder,

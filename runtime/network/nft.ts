@@ -41,7 +41,9 @@ export class Nft {
   }
 
   /** Lists the table or one of its chains; undefined if it does not exist. Throws `failed`. */
-  async list(options: { chain?: string; hasCounters?: boolean; signal?: AbortSignal } = {}): Promise<string | undefined> {
+  async list(
+    options: { chain?: string; hasCounters?: boolean; signal?: AbortSignal } = {},
+  ): Promise<string | undefined> {
     const { chain, hasCounters, signal } = options;
     const { table } = this.options;
     const what = chain === undefined ? ["table", this.family, table] : ["chain", this.family, table, chain];

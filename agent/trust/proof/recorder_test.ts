@@ -256,7 +256,7 @@ Deno.test("the time after a power cut is not running time", () =>
     await first.pass(INTERVAL_MS);
     await first.stop();
     const { clock, engine, identity, proxy } = first;
-    engine.reboot();
+    await engine.end(id, { graceMs: 0 });
     clock.nowMs += 100 * INTERVAL_MS;
     const second = await startRecorder(dir, { clock, engine, identity, proxy });
     await second.pass(INTERVAL_MS);
@@ -270,7 +270,7 @@ Deno.test("the time after a power cut is not running time", () =>
   }));
 
 Deno.test("a run that ends without an event counts until its final measurement", () => {
-  const run = { generation: 1, pid: 0 } as RunInfo;
+  const run = { generation: 1, pid: 0, hypervisorType: "runc" } as RunInfo;
   const tail = { body: firstBody("n1", { at_ms: 60_000, wall_ms: 60_000 }), hash: "" };
   const metrics = { atMs: 70_000, isLast: true } as ContainerMetrics;
   const stop = nextBody(run, { kind: "stop", nowMs: 900_000, sinceLastMs: 840_000, metrics }, tail);

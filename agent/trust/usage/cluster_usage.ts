@@ -123,7 +123,11 @@ export class ClusterUsage {
       (scope?.covers(body.name) ?? true) && body.owned_since_ms >= ownedSinceMs(body.name);
     const excess = new ExcessNames(subject, owners);
     for (const [holder, held] of Map.groupBy(wanted, ({ holder }) => holder)) {
-      const request = { days: held.map(({ day }) => day), names: excess.namesToRead, acceptsSupplements: true };
+      const request = {
+        days: held.map(({ day }) => day),
+        names: excess.namesToRead,
+        acceptsSupplements: true,
+      };
       for await (const part of client(holder.id).read(request, { signal, timeoutMs: READ_MS })) {
         const records = part.records.map((line) => ({ line, body: bodyOf(line, { holder, day: part.day! }) }))
           .filter(({ body }) => !excess.takes(body, part.day!) && isVisible(body));

@@ -5,7 +5,9 @@ import {
   emptyHours,
   emptyUsage,
   type Figure,
+  FIGURES,
   HOUR_MS,
+  HOURS_PER_DAY,
   RETENTION_MS,
   startOf,
   type UsageBody,
@@ -27,8 +29,22 @@ export interface Account {
 /** The values of a proof from which the usage until the next proof is calculated. */
 export type Reading = Pick<
   ProofBody,
-  "generation" | "started_at_ms" | "seq" | "at_ms" | "wall_ms" | "cpu_us" | "memory_bytes" | "measured"
+  | "generation"
+  | "started_at_ms"
+  | "seq"
+  | "at_ms"
+  | "wall_ms"
+  | "cpu_us"
+  | "memory_bytes"
+  | "measured"
+  | "milli_cpus"
+  | "memory_limit_bytes"
 >;
+
+/** Reports whether two proofs of a workload describe the same run. */
+export function isSameRun(previous: Reading | undefined, next: Reading): previous is Reading {
+  return previous?.generation === next.generation && previous.started_at_ms === next.started_at_ms;
+}
 
 /** The stored form of a {@linkcode Ledger}. */
 export interface LedgerState {
@@ -72,9 +88,7 @@ export class Ledger {
 
   /** Counts what a workload has used between two consecutive proofs. `previous` is absent for its first proof. */
   addProof(account: Account, { previous, next }: { previous?: Reading; next: Reading }): void {
-    const isSameRun = previous?.generation === next.generation &&
-      previous.started_at_ms === next.started_at_ms;
-    const before = isSameRun ? previous : undefined;
+    const before = isSameRun(previous, next) ? previous : undefined;
     // After final values, the workload has exited or its microVM is suspended, although `wall_ms` may grow.
     const runningMs = before?.measured === "last" ? 0 : Math.max(0, next.wall_ms - (before?.wall_ms ?? 0));
     const sizes = [before, next].filter((each) => each?.measured === "live").map((each) =>
@@ -82,13 +96,15 @@ export class Ledger {
     );
     const memoryBytes = sizes.reduce((sum, bytes) => sum + bytes, 0) / sizes.length || 0;
     // An exit can be recorded late, so the time is counted forward from the earlier measurement.
-    const fromMs = Math.min(before?.at_ms ?? next.started_at_ms, next.at_ms - runningMs);
+    const fromMs = Math.min(before?.at_ms ?? Infinity, next.at_ms - runningMs);
     const span = runningMs > 0 ? { fromMs, toMs: fromMs + runningMs } : { fromMs: next.at_ms };
     this.add(account, {
       ...span,
       running_ms: runningMs,
       cpu_us: Math.max(0, next.cpu_us - (before?.cpu_us ?? 0)),
       memory_kib_s: Math.round(memoryBytes / 1_024 * runningMs / 1_000),
+      reserved_cpu_ms: Math.round(next.milli_cpus * runningMs / 1_000),
+      reserved_memory_kib_s: Math.round(next.memory_limit_bytes / 1_024 * runningMs / 1_000),
     });
   }
 
@@ -110,13 +126,32 @@ export class Ledger {
     }
   }
 
-  /** Sets the size of a volume for the open hours from `fromMs` through `toMs`. */
-  setVolume(account: Account, volume: { id: string; kib: number; fromMs: number; toMs: number }): void {
-    const { id, kib, fromMs, toMs } = volume;
-    for (let hourMs = Math.max(fromMs, this.#openFromMs); kib > 0 && hourMs <= toMs; hourMs += HOUR_MS) {
-      const { volumes } = this.#body(account, hourMs);
-      if (!volumes.some((each) => each.id === id)) volumes.push({ id, kib: emptyHours() });
-      volumes.find((each) => each.id === id)!.kib[hourOf(hourMs)] = kib;
+  /** Sets the size of a volume for the hour of `atMs`, if that hour is open. */
+  setVolume(account: Account, { id, kib, atMs }: { id: string; kib: number; atMs: number }): void {
+    if (kib === 0 || atMs < this.#openFromMs) return;
+    const { volumes } = this.#body(account, atMs);
+    if (!volumes.some((each) => each.id === id)) volumes.push({ id, kib: emptyHours() });
+    volumes.find((each) => each.id === id)!.kib[hourOf(startOf(atMs, HOUR_MS))] = kib;
+  }
+
+  /** Moves the sums of the hours after `nowMs`, which were counted while the clock was ahead, back by `byMs`. */
+  moveBack({ nowMs, byMs }: { nowMs: number; byMs: number }): void {
+    for (const body of this.state.open) {
+      const account = { name: body.name, ownedSinceMs: body.owned_since_ms };
+      if (body.day_ms > nowMs) this.#days.delete(body.day_ms);
+      for (let hour = 0; hour < HOURS_PER_DAY; hour++) {
+        const hourMs = body.day_ms + hour * HOUR_MS;
+        if (hourMs <= nowMs) continue;
+        const atMs = Math.min(nowMs, hourMs + HOUR_MS - 1 - byMs);
+        this.add(account, {
+          fromMs: atMs,
+          ...Object.fromEntries(FIGURES.map((each) => [each, body[each][hour]])),
+        });
+        for (const { id, kib } of body.volumes) this.setVolume(account, { id, kib: kib[hour], atMs });
+        for (const hours of [...FIGURES.map((each) => body[each]), ...body.volumes.map(({ kib }) => kib)]) {
+          hours[hour] = 0;
+        }
+      }
     }
   }
 

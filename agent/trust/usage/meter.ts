@@ -1,27 +1,48 @@
 import { create } from "@bufbuild/protobuf";
 import { UsageDaySchema } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
-import type { ContainerUsage } from "../../../runtime/engine.ts";
 import { nextTurn } from "../../../runtime/lib/async.ts";
 import { canonicalJson } from "../../../runtime/lib/json.ts";
 import { JsonFile } from "../../../runtime/lib/json_file.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { compareTexts } from "../../../runtime/lib/text.ts";
+import type { LinkTraffic } from "../../../runtime/network/contract.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { identityFields } from "../proof/export.ts";
 import type { ProofLogs } from "../proof/log.ts";
-import { type Account, Ledger, type LedgerState, type Reading } from "./ledger.ts";
+import { type Clocks, type ClockState, UsageClock } from "./clock.ts";
+import { type Account, isSameRun, Ledger, type LedgerState, type Reading } from "./ledger.ts";
 import type { NameOwners } from "./owners.ts";
 import { type LogCursor, readNewProofs } from "./proof_cursor.ts";
-import { DAY_MS, HOUR_MS, peekUsage, RETENTION_MS, signUsage, startOf, type UsageBody } from "./record.ts";
+import {
+  DAY_MS,
+  HOUR_MS,
+  joinUsage,
+  peekUsage,
+  RETENTION_MS,
+  signUsage,
+  splitUsage,
+  startOf,
+  type UsageBody,
+  type UsageParts,
+} from "./record.ts";
 import type { UsageStore } from "./store.ts";
 
 /** How long a day stays open after its end, for the proofs that span midnight, in milliseconds. */
 const GRACE_MS = HOUR_MS;
 /** Number of records that are signed before yielding to the event loop. */
 const SIGNED_PER_TURN = 32;
+/** Traffic beyond which the meter's state is stored at once, because a power cut erases the counters; in bytes. */
+const MAX_UNSTORED_BYTES = 1 << 20;
+/** The counter of a link for each figure. */
+const COUNTERS = {
+  network_in_bytes: "networkInBytes",
+  network_out_bytes: "networkOutBytes",
+  external_in_bytes: "externalInBytes",
+  external_out_bytes: "externalOutBytes",
+} as const;
 
-export interface MeterOptions {
+export interface MeterOptions extends Clocks {
   /** Path of the file with the meter's state. */
   path: string;
   identity: NodeIdentity;
@@ -34,11 +55,8 @@ export interface MeterOptions {
   proofIntervalMs: number;
   /** When this agent started. A node's first meter counts nothing from before. */
   startedMs: number;
-  nowMs: () => number;
   log: Log;
 }
-
-type Traffic = Pick<ContainerUsage, "networkInBytes" | "networkOutBytes">;
 
 /** How far the meter has counted. It is stored together with the sums, so a crash counts nothing twice. */
 interface Progress {
@@ -46,24 +64,38 @@ interface Progress {
   wasUpgraded: boolean;
   /** Proofs from before this time are not counted. */
   floorMs: number;
+  /** When the proofs were last counted. Like `clock`, it is absent in the state of release 0.6.0. */
+  countedMs?: number;
+  clock?: ClockState;
   /** By workload id. */
   logs: Record<string, LogCursor>;
-  traffic: Record<string, Traffic>;
+  traffic: Record<string, Partial<LinkTraffic>>;
   /** The newest measurement of each volume, by id. */
   volumes: Record<string, { hourMs: number; kib: number }>;
 }
 
 type MeterState = { progress: Progress; ledger: LedgerState };
 
+/** The supplements of the open sums are stored apart, so that release 0.6.0 can continue the sums. */
+interface StoredState {
+  progress: Progress;
+  ledger: Omit<LedgerState, "open"> & { open: UsageParts["body"][] };
+  supplements?: UsageParts["supplement"][];
+}
+
 /**
- * Adds up this node's proofs, network counters and volume sizes, and writes the signed sums to the store. It
+ * Adds up this node's proofs, network counters and sizes of files, and writes the signed sums to the store. It
  * follows the proof logs on disk, so it also counts the proofs that an earlier agent wrote before a crash.
  */
 export class Meter {
   readonly #options: MeterOptions;
   readonly #progress: Progress;
   readonly #lock = new Semaphore(1);
+  readonly #clock: UsageClock;
   #ledger: Ledger;
+  /** The previous sizes of the workloads' files by workload id, and their monotonic time. */
+  #files = { bytes: new Map<string, number>(), steadyMs: 0 };
+  #unstoredBytes = 0;
   /** The signed lines of the open days, by the JSON of their bodies. */
   #signed = new Map<string, string>();
   #signedWith = "";
@@ -73,6 +105,8 @@ export class Meter {
   private constructor(options: MeterOptions, state: MeterState) {
     this.#options = options;
     this.#progress = state.progress;
+    const nowMs = options.nowMs();
+    this.#clock = new UsageClock(state.progress.clock ??= { nowMs, trustedMs: nowMs }, options);
     this.#ledger = new Ledger(options.identity.nodeId, state.ledger, options.owners);
   }
 
@@ -93,10 +127,13 @@ export class Meter {
     return meter;
   }
 
-  static #file(options: MeterOptions): JsonFile<Meter, MeterState> {
+  static #file(options: MeterOptions): JsonFile<Meter, StoredState> {
     const { path, log } = options;
     return new JsonFile(path, {
-      decode: (state) => new Meter(options, state),
+      decode({ progress, ledger, supplements }) {
+        const open = ledger.open.map((body, index) => joinUsage({ body, supplement: supplements?.[index] }));
+        return new Meter(options, { progress, ledger: { ...ledger, open } });
+      },
       onDamage: (error) => void log.warn("cannot read how far usage was counted", { path, error }),
       draft: `${path}.new`,
     });
@@ -108,42 +145,57 @@ export class Meter {
    */
   async save({ ifChanged = false, isLast = false } = {}): Promise<void> {
     using _permit = await this.#lock.acquire();
-    const { store, identity: { nodeId }, nowMs } = this.#options;
-    const atMs = nowMs();
+    const { store, logs, identity: { nodeId } } = this.#options;
+    const atMs = await this.#now();
     const dayMs = startOf(atMs, DAY_MS);
-    if (dayMs < this.#ledger.openFromMs) await this.#reopen(dayMs); // The clock was set back.
-    await this.#countProofs();
+    for (const id of new Set([...await logs.ids(), ...Object.keys(this.#progress.logs)])) {
+      await this.#countProofs(id, atMs);
+    }
+    this.#progress.countedMs = atMs;
     this.#isLast ||= isLast;
     if (ifChanged && !this.#hasChanged && store.find({ nodeId, dayMs }) !== undefined) return;
-    await Meter.#file(this.#options).write({ progress: this.#progress, ledger: this.#ledger.state });
+    await this.#storeState();
     await this.#writeDays(atMs);
     this.#ledger.closeBefore(startOf(atMs - GRACE_MS, DAY_MS));
     this.#hasChanged = false;
   }
 
-  /** Counts the traffic since the previous call. `traffic` is absent for a workload that is not running. */
-  async countTraffic(
-    workloads: readonly { id: string; startedAtMs: number; traffic?: Traffic }[],
-  ): Promise<void> {
+  /** Counts the traffic since the previous call. The links of one workload must be in the order of their use. */
+  async countTraffic(links: readonly LinkTraffic[]): Promise<void> {
     using _permit = await this.#lock.acquire();
-    const { traffic: known, floorMs } = this.#progress;
+    const fromMs = await this.#now();
     const counters: Progress["traffic"] = {};
-    for (const { id, startedAtMs, traffic = known[id] } of workloads) {
-      const name = this.#options.nameOf(id);
-      if (traffic === undefined || name === undefined) continue;
-      const { networkInBytes, networkOutBytes } = traffic;
-      counters[id] = { networkInBytes, networkOutBytes };
-      const before: Traffic | undefined = known[id] ?? (startedAtMs < floorMs ? traffic : undefined);
-      // The counters restart at zero when a workload gets a new network.
-      const isContinued = before !== undefined && before.networkInBytes <= networkInBytes &&
-        before.networkOutBytes <= networkOutBytes;
-      const network_in_bytes = networkInBytes - (isContinued ? before.networkInBytes : 0);
-      const network_out_bytes = networkOutBytes - (isContinued ? before.networkOutBytes : 0);
-      if (network_in_bytes + network_out_bytes === 0) continue;
-      const used = { fromMs: this.#options.nowMs(), network_in_bytes, network_out_bytes };
-      this.#change().add(this.#account(name, startedAtMs), used);
+    for (const traffic of links) {
+      const run = await this.#runOf(traffic.id, fromMs);
+      if (run === undefined) continue;
+      const known: Partial<LinkTraffic> | undefined = counters[traffic.id] ??
+        this.#progress.traffic[traffic.id];
+      const before = { ...traffic, ...known };
+      const isContinued = known ? before.link === traffic.link : run.startedMs < this.#progress.floorMs;
+      const used = Object.entries(COUNTERS).map(([figure, counter]) =>
+        [figure, Math.max(0, traffic[counter] - (isContinued ? before[counter] : 0))] as const
+      );
+      counters[traffic.id] = traffic;
+      const bytes = used.reduce((sum, [, bytes]) => sum + bytes, 0);
+      if (bytes > 0) this.#change().add(run.account, { fromMs, ...Object.fromEntries(used) });
+      this.#unstoredBytes += bytes;
     }
     this.#progress.traffic = counters;
+    if (this.#unstoredBytes > MAX_UNSTORED_BYTES) await this.#storeState();
+  }
+
+  /** Counts the workloads' files outside volumes since the previous call, with the smaller of the two sizes. */
+  async countFiles(bytes: Map<string, number>): Promise<void> {
+    using _permit = await this.#lock.acquire();
+    const toMs = await this.#now();
+    const before = this.#files;
+    this.#files = { bytes, steadyMs: this.#options.steadyMs() };
+    const elapsedMs = this.#files.steadyMs - before.steadyMs;
+    for (const [id, size] of bytes) {
+      const file_kib_s = Math.round(Math.min(size, before.bytes.get(id) ?? 0) / 1_024 * elapsedMs / 1_000);
+      const run = file_kib_s > 0 && await this.#runOf(id, toMs);
+      if (run) this.#change().add(run.account, { fromMs: toMs - elapsedMs, toMs, file_kib_s });
+    }
   }
 
   /**
@@ -157,7 +209,7 @@ export class Meter {
     const ids = new Set(volumes.map(({ id }) => id));
     const known = this.#progress.volumes;
     for (const id of Object.keys(known)) if (!ids.has(id)) delete known[id];
-    const atMs = this.#options.nowMs();
+    const atMs = await this.#lock.run(() => this.#now());
     const hourMs = startOf(atMs, HOUR_MS);
     const due = volumes.filter(({ id }) => known[id]?.hourMs !== hourMs);
     if (due.length === 0) return;
@@ -168,40 +220,64 @@ export class Meter {
       const kib = bytes === undefined ? before?.kib : Math.ceil(bytes / 1_024);
       if (kib === undefined) continue;
       using _permit = await this.#lock.acquire();
-      const account = this.#account(name, atMs);
-      if (before !== undefined) {
-        // The hours in which the agent was down get the smaller of the two sizes.
-        const missed = { fromMs: before.hourMs + HOUR_MS, toMs: hourMs - HOUR_MS };
-        this.#change().setVolume(this.#account(name, before.hourMs + HOUR_MS), {
-          id,
-          kib: Math.min(kib, before.kib),
-          ...missed,
-        });
-      }
-      this.#change().setVolume(account, { id, kib, fromMs: hourMs, toMs: hourMs });
+      this.#change().setVolume(this.#account(name, atMs), { id, kib, atMs });
       known[id] = { hourMs, kib };
     }
   }
 
-  async #countProofs(): Promise<void> {
+  /** Returns the time at which to count, and corrects the sums if the clock has gone back. Needs the lock. */
+  async #now(): Promise<number> {
+    const { nowMs, undoneMs } = this.#clock.read();
+    if (nowMs < this.#ledger.openFromMs) await this.#reopen(startOf(nowMs, DAY_MS));
+    if (undoneMs > 0) this.#change().moveBack({ nowMs, byMs: undoneMs });
+    const progress = this.#progress;
+    progress.firstMs = Math.min(progress.firstMs, nowMs);
+    progress.floorMs = Math.min(progress.floorMs, nowMs);
+    progress.countedMs &&= progress.countedMs - undoneMs;
+    return nowMs;
+  }
+
+  /** Counts the new proofs of a workload. */
+  async #countProofs(id: string, untilMs: number): Promise<void> {
     const { logs, nameOf } = this.#options;
     const progress = this.#progress;
-    for (const id of new Set([...await logs.ids(), ...Object.keys(progress.logs)])) {
-      const cursor: LogCursor | undefined = progress.logs[id];
-      const read = await readNewProofs(logs.path(id), { cursor, id, name: nameOf(id) });
-      if (read === undefined) {
-        delete progress.logs[id];
-        continue;
-      }
-      let previous: Reading | undefined = cursor?.reading;
-      for (const next of read.readings) {
-        if (cursor?.reading !== undefined || next.at_ms >= progress.floorMs) {
-          this.#change().addProof(this.#account(read.cursor.name, next.started_at_ms), { previous, next });
-        } else if (next.at_ms < progress.firstMs) progress.wasUpgraded = true;
-        previous = next;
-      }
-      progress.logs[id] = read.cursor;
+    const cursor: LogCursor | undefined = progress.logs[id];
+    const read = await readNewProofs(logs.path(id), { cursor, id, name: nameOf(id) });
+    if (read === undefined) return void delete progress.logs[id];
+    let previous = placedReading(cursor);
+    for (const proof of read.readings) {
+      // Whatever its clock has shown, the proof was written since the previous count.
+      const next = { ...proof, at_ms: Math.min(Math.max(proof.at_ms, progress.countedMs ?? 0), untilMs) };
+      const startedMs = Math.min(
+        startOfRun(next),
+        isSameRun(previous, next) ? startOfRun(previous) : Infinity,
+      );
+      if (cursor?.reading !== undefined || next.at_ms >= progress.floorMs) {
+        this.#change().addProof(this.#account(read.cursor.name, startedMs), { previous, next });
+      } else if (next.at_ms < progress.firstMs) progress.wasUpgraded = true;
+      previous = next;
     }
+    progress.logs[id] = { ...read.cursor, placedMs: previous?.at_ms };
+  }
+
+  /** Looks a workload up in its proofs, which outlast it. Returns undefined before its first proof. */
+  async #runOf(id: string, nowMs: number): Promise<{ account: Account; startedMs: number } | undefined> {
+    const { logs } = this.#progress;
+    if (logs[id]?.reading === undefined) await this.#countProofs(id, nowMs);
+    const reading = placedReading(logs[id]);
+    return reading &&
+      { account: this.#account(logs[id].name, startOfRun(reading)), startedMs: startOfRun(reading) };
+  }
+
+  async #storeState(): Promise<void> {
+    const { open, ...ledger } = this.#ledger.state;
+    const parts = open.map(splitUsage);
+    await Meter.#file(this.#options).write({
+      progress: this.#progress,
+      ledger: { ...ledger, open: parts.map(({ body }) => body) },
+      supplements: parts.map(({ supplement }) => supplement),
+    });
+    this.#unstoredBytes = 0;
   }
 
   async #writeDays(atMs: number): Promise<void> {
@@ -212,7 +288,14 @@ export class Meter {
     const signed = new Map<string, string>();
     const oldestMs = Math.max(this.#ledger.openFromMs, startOf(atMs - RETENTION_MS, DAY_MS));
     const writtenMs = store.nextVersion(nodeId, atMs);
-    for (let dayMs = oldestMs; dayMs <= atMs; dayMs += DAY_MS) {
+    // After a step of the clock, other days can be outdated too: open ones long ago, and stored ones in the future.
+    const days = new Set([
+      ...this.#ledger.state.open.map(({ day_ms }) => day_ms).filter((dayMs) => dayMs < oldestMs),
+      ...store.days().filter((day) => day.nodeId === nodeId && Math.min(day.dayMs, day.countedMs) > atMs)
+        .map(({ dayMs }) => dayMs),
+    ]);
+    for (let dayMs = oldestMs; dayMs <= atMs; dayMs += DAY_MS) days.add(dayMs);
+    for (const dayMs of days) {
       const records: { name: string; line: string }[] = [];
       for (const body of this.#ledger.bodiesOf(dayMs).sort((a, b) => compareTexts(a.name, b.name))) {
         const key = JSON.stringify(body);
@@ -226,6 +309,7 @@ export class Meter {
         nodeName,
         ...times,
         sumsByScope: true,
+        hasSupplements: true,
         wasUpgraded,
         isLast: this.#isLast,
       });
@@ -261,4 +345,13 @@ export class Meter {
   #account(name: string, atMs: number): Account {
     return { name, ownedSinceMs: this.#options.owners.ownedSinceMs(name, atMs) };
   }
+}
+
+function placedReading(cursor: LogCursor | undefined): Reading | undefined {
+  return cursor?.reading && { ...cursor.reading, at_ms: cursor.placedMs ?? cursor.reading.at_ms };
+}
+
+/** Unlike `started_at_ms`, this does not depend on what the clock has shown at the start. */
+function startOfRun({ at_ms, wall_ms }: Reading): number {
+  return at_ms - wall_ms;
 }

@@ -1,10 +1,12 @@
 import assert from "node:assert/strict";
 import { silentLog as log } from "../../../runtime/lib/log.ts";
+import type { LinkTraffic } from "../../../runtime/network/contract.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import type { ProofBody } from "../proof/body.ts";
 import { signBody } from "../proof/entry.ts";
 import { ProofLogs } from "../proof/log.ts";
 import { firstBody } from "../proof/testing.ts";
+import { SETTLE_MS } from "./clock.ts";
 import { gapsOf } from "./gaps.ts";
 import { Ledger, MAX_NAMES_PER_DAY, OTHER_NAMES } from "./ledger.ts";
 import { Meter } from "./meter.ts";
@@ -22,7 +24,9 @@ class Bench implements Disposable {
   readonly dir = Deno.makeTempDirSync();
   readonly identity = memoryIdentity();
   readonly logs = new ProofLogs({ dir: `${this.dir}/proofs`, log });
+  /** The true time, and by how much the node's clock is ahead. */
   nowMs = DAY;
+  skewMs = 0;
   purgedMs = Infinity;
   store!: UsageStore;
   meter!: Meter;
@@ -42,8 +46,9 @@ class Bench implements Disposable {
       },
       nameOf: (id) => id === "live" ? "shop" : undefined,
       proofIntervalMs: 60_000,
-      startedMs: this.nowMs,
-      nowMs: () => this.nowMs,
+      startedMs: this.nowMs + this.skewMs,
+      nowMs: () => this.nowMs + this.skewMs,
+      steadyMs: () => this.nowMs,
       log,
     });
     return this;
@@ -59,7 +64,7 @@ class Bench implements Disposable {
     const body = firstBody(this.identity.nodeId, {
       kind: "interval",
       seq: (proofs.tail?.body.seq ?? 0) + 1,
-      at_ms: this.nowMs,
+      at_ms: Math.max(proofs.tail?.body.at_ms ?? 0, this.nowMs + this.skewMs),
       started_at_ms: startedMs,
       wall_ms,
       cpu_us: wall_ms * 500,
@@ -79,6 +84,16 @@ class Bench implements Disposable {
       assert.ok("record" in read, JSON.stringify(read));
       return read.record.body;
     });
+  }
+
+  /** Lets minutes pass, in which "blog" runs, and a volume of 1 GiB exists. */
+  async run(minutes: number): Promise<void> {
+    for (let minute = 0; minute < minutes; minute++) {
+      this.nowMs += 60_000;
+      await this.prove("blog");
+      await this.meter.countVolumes([{ id: "v", name: "blog" }], () => Promise.resolve([GIB]));
+      await this.meter.save();
+    }
   }
 
   async totals(period = ALWAYS) {
@@ -188,7 +203,7 @@ Deno.test("two owners of a name in one hour have separate records", async () => 
   assert.deepEqual(figures, [[0, 9], [bench.purgedMs, 4]]);
 });
 
-Deno.test("a volume counts once in each hour, also if two nodes report it", async () => {
+Deno.test("a volume counts once in each hour with a measurement, also if two nodes report it", async () => {
   using bench = await new Bench().start();
   let measured = 0;
   const count = (bytes: number | undefined) =>
@@ -203,36 +218,106 @@ Deno.test("a volume counts once in each hour, also if two nodes report it", asyn
   const [body] = await bench.bodies();
   const totals = new UsageTotals(ALWAYS);
   for (const node of ["n1", "n2"]) totals.add({ ...body, node });
-  assert.equal(totals.list()[0].volumeGibHours, 1 + 1 + 1 + 2 + 2);
+  assert.equal(totals.list()[0].volumeGibHours, 1 + 2 + 2);
 });
 
-Deno.test("traffic is counted across restarts of the agent and of the counters", async () => {
+/** Returns the counters of a link that has sent twice what it has received, half of it to the outside. */
+function linkOf(id: string, link: string, bytes: number): LinkTraffic {
+  const external = { externalInBytes: bytes / 2, externalOutBytes: bytes };
+  return { id, link, networkInBytes: bytes, networkOutBytes: 2 * bytes, ...external };
+}
+
+Deno.test("traffic is counted across restarts of the agent and new links", async () => {
   using bench = await new Bench().start();
-  const count = (bytes: number) =>
-    bench.meter.countTraffic([
-      { id: "live", startedAtMs: DAY, traffic: { networkInBytes: bytes, networkOutBytes: 2 * bytes } },
-    ]);
-  await count(100);
+  await bench.prove("live");
+  await bench.meter.countTraffic([linkOf("live", "a", 100)]);
   await bench.meter.save();
-  await count(150);
+  await bench.meter.countTraffic([linkOf("live", "a", 150)]);
   await bench.start();
-  await count(200);
-  await count(30);
-  assert.deepEqual((await bench.totals()).map((each) => [each.networkInBytes, each.networkOutBytes]), [[
-    230,
-    460,
+  await bench.meter.countTraffic([linkOf("live", "a", 200), linkOf("live", "b", 300)]);
+  await bench.meter.countTraffic([linkOf("live", "b", 310)]);
+  const [used] = await bench.totals();
+  assert.deepEqual(
+    [used.name, used.networkInBytes, used.networkOutBytes, used.externalInBytes, used.externalOutBytes],
+    ["shop", 510, 1_020, 255, 510],
+  );
+});
+
+Deno.test("the traffic of a removed job counts for its name, and survives a crash", async () => {
+  using bench = await new Bench().start();
+  await bench.prove("shop/job");
+  await bench.meter.countTraffic([linkOf("shop-job", "a", GIB), linkOf("starting", "b", 10)]);
+  await bench.start();
+  assert.deepEqual((await bench.totals()).map((each) => [each.name, each.externalOutBytes]), [["shop", GIB]]);
+});
+
+Deno.test("limits count while a workload runs, and its files while they are measured", async () => {
+  using bench = await new Bench().start();
+  const limits = { milli_cpus: 1_500, memory_limit_bytes: 2 * GIB };
+  await bench.prove("blog", limits);
+  for (const gib of [3, 5, 4]) {
+    await bench.meter.countFiles(new Map([["blog", gib * GIB]]));
+    bench.nowMs += HOUR_MS;
+  }
+  await bench.prove("blog", limits);
+  await bench.meter.save();
+  bench.nowMs += DAY_MS;
+  await bench.start();
+  await bench.meter.countFiles(new Map([["blog", GIB]]));
+  const [used] = await bench.totals();
+  assert.deepEqual(
+    [used.reservedCpuSeconds, used.reservedMemoryGibHours, used.fileGibHours],
+    [16_200, 6, 3 + 4],
+  );
+});
+
+const WRONG_CLOCKS = [
+  { skewMs: -7 * DAY_MS, minutes: 1, restarts: false },
+  { skewMs: 7 * DAY_MS, minutes: 1, restarts: false },
+  { skewMs: -DAY, minutes: 8, restarts: true },
+  { skewMs: 2 * DAY_MS, minutes: 1, restarts: true },
+  { skewMs: 2 * HOUR_MS, minutes: 8, restarts: false },
+  { skewMs: 100 * DAY_MS, minutes: 6, restarts: false },
+];
+
+for (const { skewMs, minutes, restarts } of WRONG_CLOCKS) {
+  Deno.test(`a clock that is wrong by ${skewMs / HOUR_MS} h for ${minutes} min changes no bill`, async () => {
+    using bench = await new Bench().start();
+    await bench.meter.save();
+    bench.skewMs = skewMs;
+    if (restarts) await bench.start();
+    await bench.run(minutes);
+    bench.skewMs = 0;
+    await bench.run(SETTLE_MS / 60_000 + 2);
+    for (const period of [ALWAYS, { sinceMs: DAY, untilMs: DAY + HOUR_MS }]) {
+      const figures = (await bench.totals(period)).map((each) => [each.runningSeconds, each.volumeGibHours]);
+      assert.deepEqual(figures, [[(bench.nowMs - DAY) / 1_000, 1]]);
+    }
+  });
+}
+
+Deno.test("a run that starts under a wrong clock belongs to the present owner", async () => {
+  using bench = await new Bench().start();
+  await bench.meter.save();
+  bench.purgedMs = DAY - HOUR_MS;
+  bench.skewMs = -7 * DAY_MS;
+  bench.nowMs += 1_000;
+  await bench.prove("blog", { started_at_ms: DAY + bench.skewMs });
+  assert.deepEqual((await bench.bodies()).map((each) => [each.owned_since_ms, each.day_ms]), [[
+    bench.purgedMs,
+    DAY,
   ]]);
 });
 
-Deno.test("a clock that is set back to a closed day loses no usage", async () => {
+Deno.test("a clock that stays behind for a day is followed, and earlier sums stay where they are", async () => {
   using bench = await new Bench().start();
-  bench.nowMs += HOUR_MS;
-  await bench.prove("blog");
-  bench.nowMs += 2 * DAY_MS;
+  await bench.run(1);
+  bench.skewMs = -30 * DAY_MS;
   await bench.meter.save();
-  bench.nowMs = DAY + 2 * HOUR_MS;
-  await bench.prove("blog");
-  assert.equal((await bench.totals({ sinceMs: DAY, untilMs: DAY + DAY_MS }))[0].runningSeconds, 7_200);
+  bench.nowMs += DAY_MS;
+  await bench.meter.countVolumes([{ id: "w", name: "wiki" }], () => Promise.resolve([GIB]));
+  const days = (await bench.bodies()).map(({ name, day_ms }) => [name, (day_ms - DAY) / DAY_MS]);
+  assert.deepEqual(days, [["wiki", -29], ["blog", 0]]);
 });
 
 Deno.test("days are deleted after 90 days, and the oldest beyond the size limit", async () => {

@@ -32,8 +32,8 @@ import { Meter } from "./meter.ts";
 import { namesOn, NodeNames } from "./node_names.ts";
 import type { NameOwners } from "./owners.ts";
 import {
-  measureTraffic,
   measureVolumes,
+  measureWorkloads,
   nameOfWorkload,
   presentNames,
   type UsageSources,
@@ -143,7 +143,7 @@ export class NodeUsage implements Feature {
       }, options),
       repeat(async () => await measureVolumes((await this.#local.get()).meter, sources), options),
       // The counters keep their totals, so reading each container need not delay the node's start.
-      repeat(async () => await measureTraffic((await this.#local.get()).meter, sources), {
+      repeat(async () => await measureWorkloads((await this.#local.get()).meter, sources), {
         ...options,
         startsNow: false,
       }),
@@ -156,7 +156,7 @@ export class NodeUsage implements Feature {
    */
   async handOver(signal: AbortSignal): Promise<boolean> {
     await this.#options.recorder.settled();
-    await (await this.#local.get()).meter.save({ isLast: true });
+    await this.#saveAll({ isLast: true });
     return await this.#send(signal);
   }
 
@@ -165,9 +165,18 @@ export class NodeUsage implements Feature {
     if (this.#loops.length === 0) return;
     await Promise.all(this.#loops.map(({ ended }) => ended));
     // The proof logs of removed workloads may have expired when the agent starts again.
-    await this.#local.get().then(({ meter }) => meter.save({ ifChanged: true })).catch((error) => {
+    await this.#saveAll({ ifChanged: true }).catch((error) => {
       this.#node.log.warn("cannot store the sums of usage", { error: reasonOf(error) });
     });
+  }
+
+  /** Saves the sums with the newest traffic, because only this process knows the counters of removed links. */
+  async #saveAll(options: Parameters<Meter["save"]>[0]): Promise<void> {
+    const { meter } = await this.#local.get();
+    await measureWorkloads(meter, this.#options).catch(
+      onFailure(this.#node.log).warn("cannot count traffic"),
+    );
+    await meter.save(options);
   }
 
   async #open(): Promise<Local> {
@@ -186,6 +195,7 @@ export class NodeUsage implements Feature {
       proofIntervalMs,
       startedMs,
       nowMs: Date.now,
+      steadyMs: () => performance.now(),
       log,
     });
     return { store, meter, names: new NodeNames({ nodeId, records, owners, sinceMs }) };

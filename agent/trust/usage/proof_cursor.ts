@@ -15,6 +15,8 @@ export interface LogCursor {
   bytes: number;
   /** The newest proof that was read. */
   reading?: Reading;
+  /** The time for which that proof was counted. It differs from `at_ms` if the clock was wrong. */
+  placedMs?: number;
 }
 
 /**
@@ -57,5 +59,6 @@ async function readProofs(path: string, fromByte: number): Promise<ProofEntry[]>
 
 function readingOf({ body }: ProofEntry): Reading {
   const { generation, started_at_ms, seq, at_ms, wall_ms, cpu_us, memory_bytes, measured } = body;
-  return { generation, started_at_ms, seq, at_ms, wall_ms, cpu_us, memory_bytes, measured };
+  const limits = { milli_cpus: body.milli_cpus, memory_limit_bytes: body.memory_limit_bytes };
+  return { generation, started_at_ms, seq, at_ms, wall_ms, cpu_us, memory_bytes, measured, ...limits };
 }

@@ -34,12 +34,18 @@ export const FIGURE_TABLE = {
   external_in_bytes: { field: "externalInBytes", per: 1, part: "supplement" },
   external_out_bytes: { field: "externalOutBytes", per: 1, part: "supplement" },
   reserved_cpu_ms: { field: "reservedCpuSeconds", per: 1e3, part: "supplement" },
-  reserved_memory_kib_s: { field: "reservedMemoryGibHours", per: KIB_SECONDS_PER_GIB_HOUR, part: "supplement" },
+  reserved_memory_kib_s: {
+    field: "reservedMemoryGibHours",
+    per: KIB_SECONDS_PER_GIB_HOUR,
+    part: "supplement",
+  },
   file_kib_s: { field: "fileGibHours", per: KIB_SECONDS_PER_GIB_HOUR, part: "supplement" },
 } as const satisfies Record<string, { field: keyof Usage; per: number; part: "body" | "supplement" }>;
 export type Figure = keyof typeof FIGURE_TABLE;
 export const FIGURES = Object.keys(FIGURE_TABLE) as readonly Figure[];
-const SUPPLEMENT_FIGURES: readonly Figure[] = FIGURES.filter((each) => FIGURE_TABLE[each].part === "supplement");
+const SUPPLEMENT_FIGURES: readonly Figure[] = FIGURES.filter((each) =>
+  FIGURE_TABLE[each].part === "supplement"
+);
 
 /** Content of a usage record. Each figure has 24 integers, the first for the hour from 00:00 UTC. */
 export type UsageBody = Record<Figure, number[]> & {
@@ -79,7 +85,9 @@ export function signUsage(usage: UsageBody, identity: NodeIdentity): string {
  * Parses a line, and verifies its format, hashes and signatures. The caller must still verify that `key` belongs
  * to the node. Returns the reason if the line is invalid.
  */
-export function readUsage(line: string): { record: { body: UsageBody }; key: Uint8Array } | { reason: string } {
+export function readUsage(
+  line: string,
+): { record: { body: UsageBody }; key: Uint8Array } | { reason: string } {
   const read = parseCanonical(line);
   if ("reason" in read) return read;
   const { supplement, ...record }: Signed & { supplement?: Signed } = Object(read.value);
@@ -119,7 +127,10 @@ export function splitUsage(usage: UsageBody): UsageParts {
   const body: UsageParts["body"] = { ...usage };
   for (const figure of SUPPLEMENT_FIGURES) delete body[figure];
   if (!SUPPLEMENT_FIGURES.some((figure) => usage[figure].some(Boolean))) return { body };
-  return { body, supplement: Object.fromEntries(SUPPLEMENT_FIGURES.map((figure) => [figure, usage[figure]])) };
+  return {
+    body,
+    supplement: Object.fromEntries(SUPPLEMENT_FIGURES.map((figure) => [figure, usage[figure]])),
+  };
 }
 
 export function joinUsage({ body, supplement }: UsageParts): UsageBody {

@@ -1,4 +1,4 @@
-/** What the meter measures besides the proofs: the network counters of workloads, and the sizes of volumes. */
+/** What the meter measures besides the proofs: the traffic and files of workloads, and the sizes of volumes. */
 
 import type { AppFolders } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
@@ -15,7 +15,7 @@ import { usageName } from "./proof_cursor.ts";
 
 export interface UsageSources {
   manager: Pick<WorkloadManager, "list" | "find" | "volumes" | "watch">;
-  engine: Pick<ContainerEngine, "usage">;
+  engine: Pick<ContainerEngine, "traffic">;
   apps: { directories: { all(): ReadonlyMap<string, Pick<AppFolders, "claims">> } };
   log: Log;
 }
@@ -26,16 +26,10 @@ export function nameOfWorkload({ manager }: Pick<UsageSources, "manager">, id: s
   return workload && usageName(id, specObject(workload.spec));
 }
 
-/** Counts the traffic of the workloads that have their own network. */
-export async function measureTraffic(meter: Meter, { manager, engine }: UsageSources): Promise<void> {
-  const workloads = manager.list().filter(({ spec }) => spec.networkMode === undefined);
-  const running = workloads.flatMap(({ id, phase, container }) =>
-    phase === "running" && container !== undefined ? [{ id, pid: container.pid }] : []
-  );
-  const usage = await engine.usage(running);
-  await meter.countTraffic(
-    workloads.map(({ id, record }) => ({ id, startedAtMs: record.startedAtMs, traffic: usage.get(id) })),
-  );
+/** Counts the workloads' files outside volumes, and their traffic. */
+export async function measureWorkloads(meter: Meter, { manager, engine }: UsageSources): Promise<void> {
+  await meter.countFiles(new Map(manager.list().map(({ id, fileBytes }) => [id, fileBytes])));
+  await meter.countTraffic(await engine.traffic());
 }
 
 /** Returns the names for which this node has a workload or a volume. */

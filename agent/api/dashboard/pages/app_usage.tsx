@@ -82,8 +82,16 @@ function Totals({ usage }: { usage: Usage }) {
       <Tile title="Other files" value={formatAmount(usage.fileGibHours)} detail="GiB-hours" />
       <Tile title="Reserved CPU" value={formatAmount(usage.reservedCpuSeconds)} detail="seconds" />
       <Tile title="Reserved memory" value={formatAmount(usage.reservedMemoryGibHours)} detail="GiB-hours" />
-      <Tile title="Network in" value={formatBytes(usage.networkInBytes)} detail={external(usage.externalInBytes)} />
-      <Tile title="Network out" value={formatBytes(usage.networkOutBytes)} detail={external(usage.externalOutBytes)} />
+      <Tile
+        title="Network in"
+        value={formatBytes(usage.networkInBytes)}
+        detail={external(usage.externalInBytes)}
+      />
+      <Tile
+        title="Network out"
+        value={formatBytes(usage.networkOutBytes)}
+        detail={external(usage.externalOutBytes)}
+      />
     </dl>
   );
 }
