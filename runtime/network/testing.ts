@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { TestHost } from "../../tests/support/host.ts";
+import { TestHost, withoutPacketRates } from "../../tests/support/host.ts";
 import { silentLog } from "../lib/log.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
 import { type ContainerNetworks, containerNetworks, type ContainerNetworksOptions } from "./mod.ts";
@@ -102,7 +102,7 @@ export class Site implements AsyncDisposable {
       }
     };
     const rules = (await this.host.run("iptables-save")).stdout.split("\n");
-    const table = (await this.host.run("nft", "list", "ruleset")).stdout;
+    const table = withoutPacketRates((await this.host.run("nft", "list", "ruleset")).stdout);
     return {
       veths:
         (await this.host.run("ip", "-o", "link")).stdout.split("\n").filter((line) => /: hc-v/.test(line))
@@ -111,7 +111,7 @@ export class Site implements AsyncDisposable {
       leases: await files(`${this.dir}/network/ipam/hypercore`),
       records: await files(`${this.dir}/network/records`),
       rules: rules.filter((line) => line.includes("192.168.127.") && !line.includes(SUBNET)),
-      elements: [...table.matchAll(/"hc-v[^"]*"/g)].length,
+      elements: [...table.matchAll(/"hc-v[^"*]+"/g)].length,
     };
   }
 

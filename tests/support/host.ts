@@ -227,7 +227,10 @@ function kill(child: Deno.ChildProcess): void {
   }
 }
 
-/** Removes from a listing of nft the sets that count recent packets, whose elements expire within seconds. */
+/**
+ * Removes from a listing of nft the sets that count packets. Their elements expire within seconds, or are deleted
+ * when the agent next reads the traffic.
+ */
 export function withoutPacketRates(listing: string): string {
-  return listing.replace(/^\tset (query_rates|flooding|rates6?) \{[^]*?^\t\}/gm, "");
+  return listing.replace(/^\tset (query_rates|flooding|rates6?|received|sent) \{[^]*?^\t\}/gm, "");
 }

@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
 import { memoryIdentity } from "../../../agent/trust/beacon/testing.ts";
+import { signBody } from "../../../agent/trust/proof/entry.ts";
 import { openSealed, sealFile } from "../../../agent/trust/proof/sealed_file.ts";
 import { testExport } from "../../../agent/trust/usage/testing.ts";
+import { canonicalJson, type CanonicalValue } from "../../../runtime/lib/json.ts";
 import { runCli } from "../../testing/run_cli.ts";
 
 const nodes = [memoryIdentity(), memoryIdentity()];
@@ -50,6 +52,29 @@ Deno.test("the exporting node cannot repeat, change or invent another node's usa
   opened.sections[1].lines = lines.with(0, lines[0].replace("1500000", "9500000"));
   const resealed = sealFile(opened, { identity: nodes[0], nowMs: 1 });
   assert.match(await verify(resealed), /^1 INVALID: .*its hash does not match/);
+});
+
+Deno.test("the figures of a supplement are added up, and cannot be changed or moved", async () => {
+  const file = await testExport(nodes, { days });
+  const [{ externalOutBytes, reservedCpuSeconds }] =
+    JSON.parse((await verify(file, "--json")).slice(2)).usage;
+  assert.deepEqual([externalOutBytes, reservedCpuSeconds], [240_000_000, 216_000]);
+  const forged = (change: (record: Record<string, CanonicalValue>, lines: string[]) => CanonicalValue) => {
+    const opened = openSealed(file);
+    assert("sections" in opened);
+    const lines = [...opened.sections[1].lines];
+    opened.sections[1].lines = lines.with(0, canonicalJson(change(JSON.parse(lines[0]), lines)));
+    return verify(sealFile(opened, { identity: nodes[0], nowMs: 1 }));
+  };
+  const raised = await forged((_, [line]) => JSON.parse(line.replace("2000000", "9000000")));
+  assert.match(raised, /^1 INVALID: .*its hash does not match/);
+  const moved = await forged((record, lines) => ({ ...record, supplement: JSON.parse(lines[1]).supplement }));
+  assert.match(moved, /^1 INVALID: .*it is not a usage record/);
+  const resigned = await forged((record) => ({
+    ...record,
+    supplement: signBody(Object(record.supplement).body, nodes[0]),
+  }));
+  assert.match(resigned, /^1 INVALID: .*its supplement has another key/);
 });
 
 Deno.test("an export of usage has a maximum size", async () => {

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import type { GetUsageResponse } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { TestHost } from "../../support/host.ts";
 import { LiveAgent } from "../support/live_agent.ts";
@@ -168,4 +169,51 @@ Deno.test("isolation and connectivity are restored after firewall changes", asyn
   const log = await Deno.readTextFile(agent.logFile);
   assert.match(log, /restored firewall rules of containers that another program had removed/);
   assert.match(log, /turned IP forwarding on again/);
+});
+
+Deno.test("usage has the external part of the traffic, also of a job that is gone", async () => {
+  const MIB = 1 << 20;
+  await using outside = await TestHost.create();
+  await using agent = await LiveAgent.start({ flags: ["--proof-interval", "1s"] });
+  await agent.host.connect(outside, { address: UPLINK.host, peerAddress: UPLINK.outside });
+  await serveAt(outside, agent.dir, "0.0.0.0");
+  await Deno.writeFile(`${agent.dir}/www/big`, new Uint8Array(MIB));
+  await agent.load(busyboxImage(), IMAGE);
+  const serve = `mkdir /w; head -c ${MIB} /dev/zero >/w/big; exec httpd -f -p 80 -h /w`;
+  const ports = ["--ports", "8080:80", "--publish", "9080:80"];
+  const id = await agent.spawn(
+    IMAGE,
+    "--name",
+    "site",
+    "--network",
+    "lab",
+    ...ports,
+    "--",
+    "sh",
+    "-c",
+    serve,
+  );
+  const curl = ["-fsS", "-o", "/dev/null", "--retry", "30", "--retry-delay", "1", "--retry-all-errors"];
+  await outside.run("curl", ...curl, "-H", `Host: ${id}.example.com`, `http://${UPLINK.host}:8080/big`);
+  await outside.run("curl", ...curl, `http://${UPLINK.host}:9080/big`);
+  const urls = ["site", "site", `${UPLINK.outside}:${ECHO_PORT}`].map((host) => `http://${host}/big`);
+  const fetchAll = urls.map((url) => `wget -qO /dev/null ${url}`).join(" && ");
+  await agent.ok("run", "--rm", "--name", "job", "--network", "lab", IMAGE, "sh", "-c", fetchAll);
+
+  const billed = async () => {
+    const { usage }: GetUsageResponse = JSON.parse(await agent.ok("usage", "--since", "1d", "--json"));
+    return usage.map(({ name, networkInBytes, externalInBytes, networkOutBytes, externalOutBytes }) =>
+      [
+        name,
+        ...[networkInBytes, externalInBytes, networkOutBytes, externalOutBytes].map((bytes) =>
+          Math.round(bytes / MIB)
+        ),
+      ].join()
+    ).join(" ");
+  };
+  await until("the traffic is billed", async () => await billed() === "job,3,1,0,0 site,0,0,4,2");
+  await until("only the counters of the site are left", async () => {
+    const { stdout } = await agent.host.run("nft", "list", "ruleset");
+    return new Set(stdout.match(/"hc-v\w+"(?= counter)/g)).size === 1;
+  });
 });

@@ -16,7 +16,10 @@ mknod /dev/serial c 4 64; seq 2000 >/dev/serial`;
 
 Deno.test("an agent runs workloads in microVMs", async (t) => {
   await using host = await TestHost.create({ ownMounts: true });
-  await using agent = await LiveAgent.prepare({ host, flags: await vmFlags() });
+  await using agent = await LiveAgent.prepare({
+    host,
+    flags: [...await vmFlags(), "--proof-interval", "2s"],
+  });
   await ownEtcFiles(host, {
     dir: agent.dir,
     files: { "resolv.conf": "", hosts: "192.0.2.9 nas.lan.test\n" },
@@ -52,6 +55,15 @@ Deno.test("an agent runs workloads in microVMs", async (t) => {
     until("it serves", async () => {
       return (await agent.request({ port: 8080, headers: { host: `${id}.example.com` } })).status === 200;
     });
+
+  await t.step("a guest's visitors, limits and files are billed", async () => {
+    await until("all figures have grown", async () => {
+      await serves();
+      const [used] = JSON.parse(await agent.ok("usage", id, "--since", "1d", "--json")).usage;
+      const figures = ["externalOutBytes", "reservedCpuSeconds", "reservedMemoryGibHours", "fileGibHours"];
+      return figures.every((figure) => used?.[figure] > 0);
+    });
+  });
 
   await t.step("a guest outlives its agent, and the loss of its interface", async () => {
     await serves();
