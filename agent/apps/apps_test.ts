@@ -165,7 +165,7 @@ function changesOf(store: AppStore, nodes: LiveNode[] = [], registers: Register[
   return new AppChanges(fake<AppChangesOptions>({
     portAccess: { deploying: () => Promise.resolve() },
     view: { liveNodes: () => nodes },
-    urls: { arePublic: false },
+    urls: { arePublic: false, isPrivate: () => false },
     garbage: garbageOf(store),
     store,
     locks: { take: granted },
@@ -529,7 +529,12 @@ Deno.test("rule 8: the newest revisions of an application are kept, with their c
   assert.deepEqual(kept, [12, 11, 10, 9, 8, 7, 6, 5, 4, 3, 1]);
   assert.equal(records.list("content/shop/").length, kept.length);
   const states = new AppStates(
-    { store, imageChoice, core: { replicas: () => [] }, urls: { withPrivate: () => ({}) } } as never,
+    {
+      store,
+      imageChoice,
+      core: { replicas: () => [] },
+      urls: { withPrivate: () => ({}), isPrivate: () => false },
+    } as never,
   );
   const changes = states.list("shop")[0].revisions.slice(-3).map(({ changes }) =>
     changes.map(({ action }) => action).join()
@@ -556,7 +561,7 @@ Deno.test("a completed job is ready after the removal of its container", async (
     imageChoice,
     core: { replicas: () => [] },
     volumeRecords: {},
-    urls: { withPrivate: () => ({}), outcome: () => ({}) },
+    urls: { withPrivate: () => ({}), outcome: () => ({}), isPrivate: () => false },
   };
   const [{ status, services }] = new AppStates(parts as never).list("shop");
   assert.deepEqual([status, services[0].ready], ["running", 1]);

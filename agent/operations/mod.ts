@@ -20,6 +20,7 @@
 import { Allowlist } from "../../runtime/access/allowlist.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { DesiredState } from "../apps/desired_state.ts";
+import { keepUrlsPrivate } from "../apps/changes/private_urls.ts";
 import type { Apps } from "../apps/mod.ts";
 import type { NodeKeys } from "../cluster/members/mod.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";
@@ -102,6 +103,7 @@ export function openOperations(
         ...[...desired.apps.names].flatMap((name) => desired.apps.record(name)?.addresses ?? [])
           .flatMap((address) => /^(?:domain|path)\/([^/]+)/.exec(address)?.[1] ?? []),
       ],
+      keepUrlsPrivate: (action) => keepUrlsPrivate(apps, { nodeId: node.nodeId, action }),
     }),
   );
   const { offsite, deleteApplication, tenantBackups } = stack.add(openOffsite({

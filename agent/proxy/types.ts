@@ -67,6 +67,8 @@ export interface Destination {
    * {@linkcode SiteSettings.areUrlsPublic} is set. Never set together with `domains` or `ownsPort`.
    */
   isPrivate?: boolean;
+  /** Whether `isPrivate` applies even if {@linkcode SiteSettings.areUrlsPublic} is set. */
+  staysPrivate?: boolean;
   /**
    * Whether the workload or service was serving and is expected back. While there is no route, requests wait
    * instead of failing.

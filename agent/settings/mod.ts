@@ -158,7 +158,7 @@ function effectiveSettings(flags: Flags, { inForce, suspended, isComplete }: Clu
 }
 
 /** Whether a base domain is set, and can lead other machines to the cluster, which `localhost` cannot (RFC 6761 §6.3). */
-function isPublicBase(baseDomain: string | undefined): boolean {
+export function isPublicBase(baseDomain: string | undefined): boolean {
   return baseDomain !== undefined && baseDomain.split(".").at(-1) !== INSTALLED_BASE_URL;
 }
 

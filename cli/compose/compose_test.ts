@@ -187,7 +187,8 @@ Deno.test("a port is declared public in its long syntax", async () => {
     { published: "8080-8081", target: "80-81", app_protocol: "http" },
   );
   assert.deepEqual(template.publicPorts, ["53-54/udp", "8080", "8081"]);
-  await assert.rejects(portsOf({ target: 80 }), /a public port needs a host port/);
+  assert.deepEqual((await portsOf({ target: 3000 })).template.publicPorts, ["80", "443"]);
+  await assert.rejects(portsOf({ target: 53, protocol: "udp" }), /a public port needs a host port/);
   await assert.rejects(
     portsOf({ published: 1, target: 1, host_ip: "127.0.0.1" }),
     /loopback cannot be public/,

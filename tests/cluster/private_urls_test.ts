@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { AppStore } from "../../agent/apps/store/app_store.ts";
 import { parseAuthority } from "../../agent/proxy/routing/authority.ts";
 import { Balancer } from "../../agent/proxy/routing/balancer.ts";
 import { RouteTable } from "../../agent/proxy/routing/route_table.ts";
@@ -91,9 +92,26 @@ Deno.test("a bare port's URL is private on all nodes, and the commands say so", 
     );
   });
 
-  await t.step("a base URL makes all URLs public", async () => {
+  await t.step("a base URL opens no existing URL, not even one that version 0.6.0 has deployed", async () => {
+    const { directories } = new AppStore(n1.running.records);
+    await directories.put("ruled", { ...directories.get("ruled"), privateUrls: [] });
+    await deploy("down", bare);
+    await run("remove down");
     await run("settings set cluster-base-url apps.test");
-    await expect("public", ["shop", "ruled"]);
+    assert(Object.values(proxies).every(({ siteSettings }) => siteSettings.areUrlsPublic));
+    await expect("private", ["shop", "shop--web", "ruled", await deploy("shop", { ...bare, env: ["A=1"] })]);
+    await expect("private", ["down", await deploy("down", bare)]);
+    assert.match(await run("ps shop"), /http:\/\/\S+ \(private\)$/m);
+    assert.match(await run("check shop"), NOTE);
+  });
+
+  await t.step("a new service's URL is public, and so is one that a deployment declares public", async () => {
+    await expect("public", ["blog", await deploy("blog", bare)]);
+    const publicPorts = ["80", "443"];
+    await expect("public", ["shop", await deploy("shop", { ...bare, env: ["A=1"], publicPorts })]);
+    await deploy("ruled", { routing: { port: 3000, routes: [{ path: "/a" }] }, publicPorts });
+    await expect("public", ["ruled"]);
+    await run("remove down");
     assert.doesNotMatch(await run("ps -A"), /private/);
     assert.doesNotMatch(await run("apps") + await run("check") + await run("rollback shop"), /private/);
   });

@@ -83,7 +83,7 @@ export class AppChanges {
           ...options,
           current: before,
           action,
-          areUrlsPublic: this.#options.urls.arePublic,
+          hasPrivateUrl: (service) => this.#options.urls.isPrivate(name, service),
         }),
         sources: create(MountSourcesSchema, { choices }),
         // A rollback also restores the earlier revision's Compose files. If the application has a project

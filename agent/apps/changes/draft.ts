@@ -28,6 +28,7 @@ import { withHomeTies } from "../home_node/staying_services.ts";
 import type { AppChangesOptions, ApplyOptions, ChangeOptions, Next } from "./types.ts";
 import { baseOf, type Current, currentOf, inheritedNamesOf, servicesOf } from "./current.ts";
 import { type NextRevision, nextRevision } from "./next_revision.ts";
+import { privateUrlsAfter } from "./private_urls.ts";
 import { listedAsBefore, listingWarnings } from "./listing.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 
@@ -98,6 +99,11 @@ export class Drafter {
         ...asked,
         before,
         isDeployed: asked.deployed && asked.isChosen,
+      }),
+      privateUrls: privateUrlsAfter(store.directories.get(name).privateUrls, {
+        before,
+        deployed: services.filter((service) => asked.deployed && asked.isChosen?.(service.name)),
+        hasBaseUrl: this.#options.urls.arePublic,
       }),
     };
     const home = this.#homeNodeAfter(name, {

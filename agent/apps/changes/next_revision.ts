@@ -21,7 +21,7 @@ import { withFinalExits } from "./final_exits.ts";
 import { changesBetween, isNoChange } from "../core/plan.ts";
 import { changesTemplate, releasesOf, startsReplicas } from "../core/releases.ts";
 import { isSameBackups, withBackups } from "../core/service_groups.ts";
-import { desiredReplicas } from "../core/situation.ts";
+import { desiredReplicas, isOfTenant } from "../core/situation.ts";
 import { isLeftStopped, isStoppedInPlace, observe } from "../core/problems.ts";
 import { type Author, checkReleases } from "../validation/token_changes.ts";
 import { sharedWriteKeys } from "../validation/shared_writes.ts";
@@ -154,6 +154,7 @@ export function nextRevision(
     services: releases.map((release) => withHostnames(release, { application: name, inherited })),
     createdAtMs: BigInt(nowMs()),
     createdBy: by ?? "",
+    isOfTenant: current && isOfTenant(current.revision),
     cause,
     backup,
     copies,

@@ -45,7 +45,7 @@ export interface AppChangesOptions
     Pick<ExternalVolumesOptions, "volumes"> {
   images: Pick<Images, "declaredVolumes">;
   store: AppStore;
-  urls: Pick<AppUrls, "arePublic">;
+  urls: Pick<AppUrls, "arePublic" | "isPrivate">;
   view: Pick<AppsView, "liveNodes">;
   locks: Pick<AppLocks, "take">;
   garbage: Pick<AppGarbage, "reserve">;

@@ -42,9 +42,9 @@ type Route = PathRule & { service: string };
  */
 export function checkRoutes(
   restored: readonly Service[],
-  { current, action, areUrlsPublic, acceptsWeakerRoutes }: {
+  { current, action, hasPrivateUrl, acceptsWeakerRoutes }: {
     current: Current;
-    areUrlsPublic: boolean;
+    hasPrivateUrl: (service: Service) => boolean;
     action: string;
     acceptsWeakerRoutes?: boolean;
   },
@@ -54,7 +54,7 @@ export function checkRoutes(
     ...new Set(
       present.flatMap((
         services,
-      ) => [...weakerRoutes(services, restored), ...areUrlsPublic ? [] : openedUrls(services, restored)]),
+      ) => [...weakerRoutes(services, restored), ...openedUrls(services.filter(hasPrivateUrl), restored)]),
     ),
   ];
   if (losses.length === 0 || acceptsWeakerRoutes) return losses;

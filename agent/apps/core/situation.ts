@@ -217,6 +217,11 @@ export function applicationIdOf({ contentKey }: { contentKey: Uint8Array }): str
   return createHmac("sha256", contentKey).update("application").digest("hex").slice(0, 12);
 }
 
+/** Reports whether a token with a scope has created the application of a revision; see `AppRevision.is_of_tenant`. */
+export function isOfTenant(revision: Pick<AppRevision, "isOfTenant" | "services">): boolean {
+  return revision.isOfTenant ?? revision.services.every(({ service }) => service.isListed === false);
+}
+
 /**
  * Returns the id of a replica's slot, the position in its service that later replicas inherit; see {@linkcode
  * slotId}. For a service with one replica per node, the slot is identified by the node, so that the replica

@@ -10,7 +10,7 @@ import { DependencyWatch } from "../core/dependency_watch.ts";
 import { adjustExits } from "./replica_exits.ts";
 
 export interface AppWatcherOptions {
-  store: Pick<AppStore, "names" | "record" | "releases" | "rollout" | "rulesOf" | "watch">;
+  store: Pick<AppStore, "directories" | "names" | "record" | "releases" | "rollout" | "rulesOf" | "watch">;
   controller: Pick<AppController, "wake">;
   replicaBackups: { adjust(application: string): void };
   core: Pick<ClusterCore, "serve" | "replicas" | "rulesChanged">;
@@ -39,8 +39,9 @@ export class AppWatcher {
 
   /** Applies the stored application records, and starts watching for changes. */
   start(): void {
-    const { store, replicaBackups } = this.#options;
+    const { store, replicaBackups, core, driver } = this.#options;
     store.watch((application) => this.recordsChanged(application));
+    store.directories.watch((application) => driver.input((nowMs) => core.rulesChanged(nowMs, application)));
     for (const application of store.names) {
       this.#route(application);
       replicaBackups.adjust(application);

@@ -8,6 +8,7 @@ import {
   type RevisionState,
   RevisionStateSchema,
   type RolloutOutcome,
+  type Service,
   type ServiceRelease,
   type ServiceState,
   ServiceStateSchema,
@@ -113,7 +114,7 @@ export class AppStates {
     const instances = core.replicas(name).map(reportedInstance);
     const observed = observe(instances, rollout);
     const services = (shown?.services ?? []).map((release) => ({
-      ...this.#service(release, { observed, reach }),
+      ...this.#service(release, { application: name, observed, reach }),
       renewedVolumes: this.#renewedVolumes(name, release),
       newerImage: this.#options.imageChoice.newerImage(name, release.service),
     }));
@@ -140,7 +141,7 @@ export class AppStates {
 
   #service(
     { service, replicaIds }: ServiceRelease,
-    { observed, reach }: { observed: Observed; reach: NodeReach },
+    { application, observed, reach }: { application: string; observed: Observed; reach: NodeReach },
   ): ServiceState {
     const template = service.template;
     const { instances } = observed;
@@ -166,7 +167,7 @@ export class AppStates {
       stopped: replicaIds.filter((id) => isStoppedInPlace(id, observed)).length,
       sleeping: replicaIds.filter((id) => instances.get(id)?.workload.status === "sleeping").length,
       workloadIds: replicaIds,
-      hasPrivateUrl: privateUrlPort(template) !== undefined && !this.#options.urls.arePublic,
+      hasPrivateUrl: this.#options.urls.isPrivate(application, service),
       volumes: Object.fromEntries([
         ...primaries.map(({ name, nodeName }) => [name, nodeName]),
         ...directories,
@@ -307,9 +308,15 @@ export class AppUrls {
     this.#options = options;
   }
 
-  /** Whether the owner has set a base URL, so that the URLs of bare ports are public too. */
+  /** Whether the owner has set a base URL, so that new URLs of bare ports are public. */
   get arePublic(): boolean {
     return this.#options.settings.current.areUrlsPublic === true;
+  }
+
+  /** Reports whether a service's URL answers only clients on a node or in a private network. */
+  isPrivate(application: string, { name, template }: Pick<Service, "name" | "template">): boolean {
+    if (privateUrlPort(template) === undefined) return false;
+    return !this.arePublic || this.#options.store.directories.get(application).privateUrls.includes(name);
   }
 
   /** Returns the fields of a `RolloutOutcome` that tell the user where to reach the application. */
@@ -347,7 +354,7 @@ export class AppUrls {
       .filter((service) => replicaCount(service) > 0).map((service) => ({
         ...specOf(service),
         name: service.name,
-        isPrivate: !this.arePublic && privateUrlPort(service.template) !== undefined,
+        isPrivate: this.isPrivate(application, service),
       }));
     const named = services.filter(({ ports, published }) => ports.length > 0 || published.some(isOpenTcp));
     const { nodeHost, unregisteredDomain } = this.#hosts();

@@ -39,7 +39,7 @@ import { applicationAddresses } from "../core/addresses.ts";
 import { applicationRules } from "../core/application_rules.ts";
 import { allDependencies } from "../core/releases.ts";
 import { serviceGroups } from "../core/service_groups.ts";
-import { applicationIdOf, desiredReplicas } from "../core/situation.ts";
+import { applicationIdOf, desiredReplicas, isOfTenant } from "../core/situation.ts";
 import { type Author, checkAuthor, checkReleases } from "../validation/token_changes.ts";
 import { APP } from "./keys.ts";
 import { AppRecords } from "./records.ts";
@@ -91,6 +91,7 @@ export class AppStore extends AppRecords
       this.#rules.delete(name);
       this.#hasCopies.delete(name);
     });
+    this.directories.watch((name) => this.#rules.delete(name));
   }
 
   /**
@@ -287,6 +288,12 @@ export class AppStore extends AppRecords
     return this.#current(name).map(applicationIdOf).filter((id) => id !== "");
   }
 
+  /** Reports whether a token with a scope has created an application; undefined if no revision is readable. */
+  isOfTenant(name: string): boolean | undefined {
+    const current = this.#current(name);
+    return current.length === 0 ? undefined : current.some(isOfTenant);
+  }
+
   /**
    * Returns an application's desired revision and the revision that is serving requests, in that order.
    * Leaves out the desired revision if its rollout has failed and another revision is serving.
@@ -313,7 +320,8 @@ export class AppStore extends AppRecords
     if (known !== undefined) return known;
     const record = this.record(name);
     const rollout = this.rollout(name)?.value;
-    if (record === undefined) return { revisions: [] };
+    const privateIds = this.directories.get(name).privateUrls.map((service) => `${name}/${service}`);
+    if (record === undefined) return { revisions: [], privateIds };
     const keys = new Set([rollout?.serving || record.revision, record.revision]);
     const current = [...keys].map((key) => this.revisions.get(name, key));
     // If a revision cannot be read, do not cache the result. An encrypted revision may become readable later,
@@ -336,6 +344,7 @@ export class AppStore extends AppRecords
         this.#log?.warn("ignoring the invalid routes of an application", { name, reason: reasonOf(error) });
       },
     });
+    rules.privateIds = privateIds;
     if (!isComplete) return { ...rules, isIncomplete: true };
     this.#rules.set(name, rules);
     return rules;

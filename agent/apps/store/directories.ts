@@ -28,6 +28,11 @@ export class StoredDirectories {
     return this.#committed(name, fromBinary(AppFoldersSchema, value));
   }
 
+  /** Calls `changed` with an application's name whenever any node writes its record. */
+  watch(changed: (name: string) => void): void {
+    this.#records.listen(DIRECTORIES, ({ key }) => changed(ownerOf(key)));
+  }
+
   /** Returns whether root has given an application a cluster-wide grant; see agent/spec/grants.ts. */
   isGranted(name: string, grant: string): boolean {
     return this.get(name).grants.includes(grant);

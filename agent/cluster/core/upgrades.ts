@@ -9,6 +9,8 @@ export const UPDATE_ORDER_LEVEL = 3;
 export const WORKER_LEASES_LEVEL = 3;
 /** The feature level from which a restart gives a replica the current copies of its project's files. */
 export const RESTART_EDITS_LEVEL = 3;
+/** The feature level from which a node keeps existing URLs private when the cluster gets a base URL. */
+export const PRIVATE_URLS_LEVEL = 3;
 /** The feature level from which a node enforces the record of a scope's rules. */
 export const SCOPE_RULES_LEVEL = 3;
 

@@ -93,7 +93,9 @@ export class ClusterRoutes {
     const { core: { routePlan }, apps } = this.#options;
     const planned = routePlan.group(key);
     const application = applicationOf(key);
-    const stored = application === undefined ? { revisions: [] } : apps.rulesOf(application);
+    const stored: ApplicationRules = application === undefined
+      ? { revisions: [] }
+      : apps.rulesOf(application);
     if (stored.isIncomplete) this.#unsure.add(key);
     const services = withStoredRoutes(planned.services, stored);
     const ruled = new Set(services.filter(({ rules }) => rules).map(({ id }) => id));
@@ -101,17 +103,21 @@ export class ClusterRoutes {
     // would bypass the rules. Hide those names, even for replicas that started before the rules were added.
     const hidden = <T extends Destination>(all: T[]) =>
       all.map((each) => ruled.has(routePlan.ownerOf(each.id)) ? { ...each, isHidden: true } : each);
+    const kept = <T extends Pick<Destination, "id" | "isPrivate">>(each: T): T =>
+      each.isPrivate && stored.privateIds?.includes(routePlan.ownerOf(each.id))
+        ? { ...each, staysPrivate: true }
+        : each;
     const routes = this.#routes(planned.routes, this.#own.get(key) ?? []);
     // A service can be listed several times, and only its first entry has its replicas. Reverse the list so
     // that this entry overwrites the others in the map.
     const versions = new Map(services.toReversed().map((each) => [each.id, protectionsVersion([each])]));
     return {
-      routes: hidden(routes).map((route) => {
+      routes: hidden(routes).map(kept).map((route) => {
         const protections = versions.get(routePlan.ownerOf(route.id));
         return protections === undefined ? route : { ...route, protections };
       }),
-      outages: hidden([...planned.outages.map(outage), ...justWithdrawn(planned.routes, routes)]),
-      services: services.map((service) => withPrivacy(service, stored)),
+      outages: hidden([...planned.outages.map(outage), ...justWithdrawn(planned.routes, routes)]).map(kept),
+      services: services.map((service) => kept(withPrivacy(service, stored))),
     };
   }
 

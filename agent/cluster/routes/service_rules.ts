@@ -32,6 +32,8 @@ export interface ApplicationRules {
    * change without a notification, once the revision becomes readable.
    */
   isIncomplete?: boolean;
+  /** Ids of the services whose URLs stay private although the cluster has a base URL. */
+  privateIds?: readonly string[];
 }
 
 /** Source of the rules of applications. Implemented by `AppStore`. */

@@ -311,6 +311,7 @@ function withoutDeployment(stored: AppFolders): AppFolders {
     rootMounts: [],
     hasReservedPaths: limitsTokens(stored),
     updatedImages: [],
+    privateUrls: [],
     mounts: [],
     copyId: "",
     keptBackup: undefined,

@@ -17,11 +17,13 @@ import { sleep } from "../../../runtime/lib/async.ts";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { onFailure } from "../../../runtime/lib/log.ts";
+import { PRIVATE_URLS_LEVEL, requireUpgraded } from "../../cluster/core/upgrades.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import type { SettingName } from "../../config.ts";
 import { changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature, RecordKinds } from "../../rpc/mod.ts";
 import { isSettingName, SETTING_NAMES } from "../../settings/definitions.ts";
+import { isPublicBase } from "../../settings/mod.ts";
 import { coversDomain } from "../../spec/domain.ts";
 import type { NodeContext } from "../../subsystem.ts";
 import { differingNodes } from "./differences.ts";
@@ -51,6 +53,8 @@ export interface SettingsOptions {
   hasJoined: boolean;
   /** Returns the domains of all workloads and applications. */
   domains(): Iterable<string>;
+  /** Makes the private URLs of all applications stay private under a base URL. `action` is for errors. */
+  keepUrlsPrivate(action: string): Promise<void>;
 }
 
 /** Serves the API for the cluster's settings, and keeps this node's settings in sync with them. */
@@ -103,7 +107,9 @@ export class Settings implements Feature {
     await this.#shareFlags();
     this.#isComplete = this.#hasAllRecords();
     await this.#follow();
-    if (!this.#isComplete) void this.#awaitRecords();
+    // A flag can set the base URL at any restart, without a call of `#set`.
+    (this.#isComplete ? Promise.resolve() : this.#awaitRecords()).then(() => this.#keepUrlsPrivate())
+      .catch(onFailure(this.node.log).warn("cannot record which URLs are private"));
   }
 
   /**
@@ -128,6 +134,13 @@ export class Settings implements Feature {
     await shareFlags(records, config.settings).catch(
       onFailure(log).error("cannot pass this node's settings on to the other nodes"),
     );
+  }
+
+  /** Records which URLs are private, unless a node may serve them to the internet already. */
+  async #keepUrlsPrivate(): Promise<void> {
+    const mayBePublic = !this.#isComplete || this.node.settings.current.areUrlsPublic ||
+      this.differing().has("cluster-base-url");
+    if (!mayBePublic) await this.options.keepUrlsPrivate("record the private URLs");
   }
 
   #list() {
@@ -170,6 +183,11 @@ export class Settings implements Feature {
         `a workload has the domain "${taken}", but ${base} and the names directly below it would belong to the cluster; ` +
           `give the cluster a separate subdomain, such as apps.${base}`,
       );
+    }
+    if (isPublicBase(base) && !this.node.settings.current.areUrlsPublic) {
+      const feature = "keeping private URLs private";
+      requireUpgraded(this.options.cluster.core, { action, feature, level: PRIVATE_URLS_LEVEL });
+      await this.#keepUrlsPrivate();
     }
     await writeSetting(records, { name, values });
     const [pendingNodes, isApplied] = await Promise.all([

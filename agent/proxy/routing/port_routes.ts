@@ -163,7 +163,9 @@ function hostOfDomain(claims: readonly (Claim & { rule: PathRule })[]): Host {
 function rulesOfAliases(service: ReplicaSet): HostRules<Target> | undefined {
   let rules: HostRules<Target> | undefined;
   for (const rule of service.rules ?? []) {
-    if (rule.domain === "") (rules ??= new HostRules(service.isPrivate)).add(rule, service);
+    if (rule.domain === "") {
+      (rules ??= new HostRules(service.isPrivate, service.staysPrivate)).add(rule, service);
+    }
   }
   return rules;
 }

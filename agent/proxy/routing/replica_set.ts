@@ -29,6 +29,7 @@ export class ReplicaSet implements Destination {
   readonly hostPort: number;
   readonly ownsPort?: boolean;
   readonly isPrivate?: boolean;
+  readonly staysPrivate?: boolean;
   readonly isSticky: boolean;
   readonly stickyCookie?: StickyCookie;
   readonly isHttp2?: boolean;
@@ -52,6 +53,7 @@ export class ReplicaSet implements Destination {
     this.hostPort = hostPort;
     this.ownsPort = ownsPort;
     this.isPrivate = service.isPrivate;
+    this.staysPrivate = service.staysPrivate;
     this.isSticky = isSticky;
     this.stickyCookie = service.rules?.find(({ stickyCookie }) => stickyCookie)?.stickyCookie;
     this.isStandby = service.isStandby ?? false;

@@ -137,7 +137,8 @@ export class RouteTable {
 
   /** Reports whether a host name answers only clients on a node or in a private network. */
   isPrivate(hostPort: number, authority: Authority): boolean {
-    return !this.areUrlsPublic && this.#find(hostPort, authority)?.isPrivate === true;
+    const found = this.#find(hostPort, authority);
+    return (this.areUrlsPublic ? found?.staysPrivate : found?.isPrivate) === true;
   }
 
   /** Returns the route to the workload with this id; undefined if there is none on the host port or the workload is down. */

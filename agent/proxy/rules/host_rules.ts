@@ -41,8 +41,8 @@ export class HostRules<Target> {
   readonly #rules: BoundRule<Target>[] = [];
   #hasProtections = false;
 
-  /** For `isPrivate`, see `Destination.isPrivate`. */
-  constructor(readonly isPrivate: boolean = false) {}
+  /** The parameters are as in `Destination`. */
+  constructor(readonly isPrivate: boolean = false, readonly staysPrivate: boolean = false) {}
 
   /** Adds a rule. If several rules have the same path, the first rule added wins. */
   add(rule: PathRule, target: Target): void {

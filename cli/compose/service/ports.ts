@@ -50,7 +50,7 @@ interface PortEntry {
   /** Application protocol, such as `http` or `grpc`; empty if unknown. */
   application: string;
   proxyProtocol?: boolean;
-  /** Whether all nodes serve the port to public addresses, even if the firewall of the service's node does not. */
+  /** Whether all nodes serve the port to public addresses, even if the firewall of the service's node does not, or its URL was private. */
   isPublic?: boolean;
 }
 
@@ -68,8 +68,8 @@ export function readPorts(value: Value, draft: ServiceDraft): void {
     else if (!isIP(entry.address)) throw invalid(item, `"${printable(entry.address)}" is not an IP address`);
     // Host port 0 is the same as no host port: Docker would choose one.
     if (entry.published !== "" && entry.published !== "0") publish(item, entry, draft);
-    else if (entry.isPublic) throw invalid(item, "a public port needs a host port in published");
     else if (entry.protocol === "udp" || entry.address !== "" || entry.proxyProtocol) {
+      if (entry.isPublic) throw invalid(item, "a public port needs a host port in published");
       notes.action(item, NOT_OPENED);
     } else served.push([item, entry]);
   }
@@ -160,10 +160,11 @@ function freeUrlPorts(template: VmSpawnRequest): number[] {
   return URL_PORTS.filter((port) => !(port in template.ports) && !owns(template, tcpPort(port)));
 }
 
-function serveAtUrl(item: Value, { target }: PortEntry, { template, project }: ServiceDraft): void {
+function serveAtUrl(item: Value, { target, isPublic }: PortEntry, { template, project }: ServiceDraft): void {
   const { first: port, count } = rangeOf(item, target);
   const free = freeUrlPorts(template);
   for (const hostPort of free) template.ports[hostPort] = port;
+  if (isPublic) template.publicPorts.push(...free.map(String));
   if (free.length > 0 && count === 1) project.notes.detail(item, SERVED_AT_URL);
   else project.notes.action(item, NOT_OPENED);
 }

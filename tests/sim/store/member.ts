@@ -105,7 +105,7 @@ export class StoreMember {
     const core = { isStopped: () => false, replicas: () => [], nodes: () => [], hasMajority: true };
     this.garbage = new AppGarbage({ nodeId, store, locks, core, nowMs, log });
     this.changes = new AppChanges(fake<AppChangesOptions>({
-      urls: { arePublic: false },
+      urls: { arePublic: false, isPrivate: () => false },
       portAccess: { deploying: () => Promise.resolve() },
       store,
       garbage: this.garbage,

@@ -22,7 +22,7 @@ export function settingFindings(differing: ReadonlyMap<string, readonly string[]
   }];
 }
 
-/** Returns a note for each application with URLs that are private because the cluster has no base URL. */
+/** Returns a note for each application with private URLs. */
 export function privateUrlFindings(applications: readonly AppState[]): Finding[] {
   return applications.flatMap(({ name: subject, services }): Finding[] => {
     const names = services.filter(({ hasPrivateUrl, replicas }) => hasPrivateUrl && replicas > 0).map((
@@ -31,7 +31,8 @@ export function privateUrlFindings(applications: readonly AppState[]): Finding[]
     if (names.length === 0) return [];
     const text =
       `the URL of ${names.join(" and of ")} answers only clients on a node or in a private network. ` +
-      'To serve the internet, give the service a domain or a host port, or run "hypercore settings set cluster-base-url DOMAIN"';
+      "To serve the internet, give the service a domain or a host port; if the cluster has the setting " +
+      `cluster-base-url, "x-hypercore: {public: true}" in the port's long syntax is enough`;
     return [{ status: "ok", isNote: true, topic: "url", subject, text, remedy: "" }];
   });
 }

@@ -494,7 +494,8 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
 
   /**
    * The host ports in `publish` and `own_ports` that other nodes serve to public addresses even if the
-   * firewall of the workload's node closes them, as "[ADDRESS:]FIRST[-LAST][/udp]".
+   * firewall of the workload's node closes them, as "[ADDRESS:]FIRST[-LAST][/udp]". The shared ports "80" and
+   * "443" open a service's URL that has stayed private when the cluster got its base URL.
    *
    * @generated from field: repeated string public_ports = 475;
    */
