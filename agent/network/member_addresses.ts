@@ -1,4 +1,4 @@
-import { isIPv6 } from "node:net";
+import { isIPv4, isIPv6 } from "node:net";
 import { isLoopback } from "../../runtime/lib/hosts.ts";
 import { type Log, onFailure } from "../../runtime/lib/log.ts";
 import { SharedRuns } from "../../runtime/lib/shared_runs.ts";
@@ -97,8 +97,10 @@ export class MemberAddresses implements AsyncDisposable {
     const key: RecordKey = `${PREFIX}${nodeId}`;
     const text = own.slice(0, MAX_MEMBER_ADDRESSES).join(" ");
     const isStale = this.#mayWrite && addressesIn(records.get(key)).join(" ") !== text;
+    const publicAddresses = new Set(all.flatMap(({ addresses }) => addresses)).values()
+      .filter((address) => isIPv4(address) && !isPrivateAddress(address)).toArray();
     await Promise.all([
-      networks.setClusterNetworks(all.flatMap((each) => each.publicNetworks)),
+      networks.setClusterNetworks(all.flatMap((each) => each.publicNetworks), publicAddresses),
       proxy.setClusterAddresses({
         own: own.filter((each) => each.includes("/")).map(withoutLength),
         nodes,

@@ -14,12 +14,13 @@ import type { ClusterSubsystem } from "../cluster/mod.ts";
 import type { OwnRoutes, RouteUpdate } from "../cluster/core/routing/route_set.ts";
 import { isWithin } from "../proxy/io/deadlines.ts";
 import type { Proxy } from "../proxy/types.ts";
-import { overlap } from "../spec/ports.ts";
+import { exclusivePorts, overlap } from "../spec/ports.ts";
 import type { NodeIdentity } from "../trust/beacon/identity.ts";
 import { type NodeContext, requireOpen } from "../subsystem.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { DomainNetwork } from "./certificates/domain_check.ts";
 import { Certificates, type CertificatesOptions } from "./certificates/mod.ts";
+import { type ContainmentOptions, ScopeContainment } from "./containment.ts";
 import { type DiscoveryOptions, openDiscovery } from "./discovery/mod.ts";
 import type { PrivateNetworks } from "./discovery/private_networks.ts";
 import { Ingress, type IngressOptions } from "./ingress/mod.ts";
@@ -81,14 +82,14 @@ export interface NetworkOptions {
   proxy: Proxy;
   networks:
     & NodeTunnelOptions["networks"]
-    & Pick<HostNetwork, "gateway" | "readFirewall" | "resetClients" | "setClusterNetworks">;
+    & Pick<HostNetwork, "gateway" | "readFirewall" | "resetClients" | "setClusterNetworks" | "setHostAccess">;
   /** The tunnel to the other nodes. Absent if the nodes share one network. */
   tunnel?: Tunnel;
   domainNetwork: DomainNetwork;
   /** Clock for scheduling certificate renewals, in milliseconds since the epoch. */
   scheduleClock: () => number;
   cluster: ClusterSubsystem;
-  apps: CertificatesOptions["apps"];
+  apps: CertificatesOptions["apps"] & ContainmentOptions["apps"];
   manager: WorkloadManager;
   ports: PublishedPorts;
   discovery: PrivateNetworks;
@@ -104,6 +105,7 @@ export interface NetworkSubsystem {
   tunnel: NodeTunnel | undefined;
   discovery: PrivateNetworks;
   portAccess: PortAccessRecorder;
+  containment: Pick<ScopeContainment, "of">;
   /** Returns the domains that have routes. */
   domains(): ReadonlySet<string>;
   certificates: Pick<Certificates, "statuses">;
@@ -203,6 +205,8 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
   );
   const portAccess = stack.add(openPortAccess({
     nodeId,
+    dataDir: config.dataDir,
+    localPorts: () => manager.list().flatMap(({ record }) => exclusivePorts(record.request)),
     core,
     records,
     network,
@@ -254,6 +258,9 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
     tunnel,
     discovery,
     portAccess: portAccess.recorder,
+    containment: stack.add(
+      new ScopeContainment({ records, apps: options.apps, manager, portAccess, networks, log }),
+    ),
     domains: () => certificates.domains(),
     certificates,
     routes(own) {

@@ -102,6 +102,7 @@ export class LaterSubsystems {
       isRemoving: ({ application }) => store.record(application)?.isRemoving === true,
       isRollingOut: (id, replica) => store.isRollingOut(id, replica),
       currentFiles: apps.currentFiles,
+      containmentOf: (request, options) => network.containment.of(request, options),
       grantsOf: (application) => store.directories.get(application).grants,
     };
     this.storage = {

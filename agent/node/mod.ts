@@ -79,6 +79,7 @@ export interface NodeOptions {
     | "resetClients"
     | "resetConnections"
     | "setClusterNetworks"
+    | "setHostAccess"
     | "setPeerSubnets"
     | "setPrivateNetworks"
     | "virtualNetwork"

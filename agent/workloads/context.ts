@@ -1,6 +1,7 @@
 import type { ContentFile, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { eventName } from "../spec/replica_name.ts";
 import type { AddressSupply } from "../cluster/subnets/core/address_supply.ts";
+import type { Containment } from "../../runtime/contract/network_rules.ts";
 import type { Ballast } from "../../runtime/machine/ballast.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import { AbortScope, untilAborted } from "../../runtime/lib/async.ts";
@@ -134,6 +135,8 @@ export interface WorkloadApps {
   isRollingOut(id: string, replica: { application: string; revision: string }): boolean;
   /** Returns a replica's files with the edits of its project; undefined if it has no copies of them. */
   currentFiles(workload: Workload): Promise<ContentFile[] | undefined>;
+  /** Returns the containment that the rules of scopes impose on a workload; see agent/network/containment.ts. */
+  containmentOf(request: VmSpawnRequest, options?: { wasFree: boolean }): Containment | undefined;
 }
 
 /** Events of the workload manager that are counted in Prometheus metrics. */

@@ -1,7 +1,9 @@
+import { isDeepStrictEqual } from "node:util";
 import { isOneOf } from "../../runtime/lib/one_of.ts";
 import { untilAborted } from "../../runtime/lib/async.ts";
 import type { BackupPolicy, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { PreviewRequest, PreviewResponse } from "../../proto/gen/hypercore/v1/peer_pb.ts";
+import type { Containment } from "../../runtime/contract/network_rules.ts";
 import type { ContainerEngine, CreateOptions, Footprint } from "../../runtime/engine.ts";
 import { cannot, RuntimeError } from "../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../runtime/volumes/generated_names.ts";
@@ -11,6 +13,7 @@ import { parseBackup } from "../spec/backup_plan.ts";
 import { type LimitUse, MAX_GRACE_MS } from "../spec/limits.ts";
 import { parseIdOrName, parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
+import { owningApplication } from "../spec/replica_name.ts";
 import { isOfGroup } from "../spec/service_groups.ts";
 import type { Admission, Capacity, Usage } from "./admission.ts";
 import { WorkloadContext, type WorkloadManagerOptions } from "./context.ts";
@@ -62,6 +65,8 @@ export class WorkloadManager implements AsyncDisposable {
   readonly #supervisor: Supervisor;
   readonly #sleeper: Sleeper;
   readonly #expiry: Expiry;
+  /** Workloads with a queued check of their containment. One is enough, and more would fill the queue. */
+  readonly #awaitingContainment = new WeakSet<Workload>();
   #supervising?: Promise<void>;
 
   constructor(options: WorkloadManagerOptions) {
@@ -187,15 +192,45 @@ export class WorkloadManager implements AsyncDisposable {
     }
   }
 
+  /** Applies changes of containment to the workloads of an application, or to all, in the background. */
+  applyContainment(application?: string): void {
+    const context = this.#context;
+    for (const workload of context.workloads.values()) {
+      const isMeant = application === undefined || owningApplication(workload.spec) === application;
+      if (!isMeant || this.#awaitingContainment.has(workload)) continue;
+      this.#awaitingContainment.add(workload);
+      const apply = async (): Promise<void> => {
+        this.#awaitingContainment.delete(workload);
+        const applied = workload.container?.networkRules?.containment;
+        if (isDeepStrictEqual(applied, this.#containmentOf(workload, applied))) return;
+        await this.#applyNetworkPolicy(workload, false);
+      };
+      context.background("cannot change the containment of a workload", workload.id, () => {
+        return context.queue.run(workload.id, apply).finally(() =>
+          this.#awaitingContainment.delete(workload)
+        );
+      });
+    }
+  }
+
+  /** Returns the containment that a container needs. It keeps the `applied` one until the cluster's records are open. */
+  #containmentOf({ record }: Workload, applied: Containment | undefined): Containment | undefined {
+    const { apps } = this.#context.options.later;
+    return apps === undefined ? applied : apps.containmentOf(record.request, { wasFree: !applied });
+  }
+
   async #applyNetworkPolicy(workload: Workload, isFirst: boolean): Promise<void> {
     const { engine, log, policies } = this.#context.options;
     const { id, record } = workload;
     if (workload.phase === "stopping" || this.find(id) !== workload) return;
     const { own } = await policies.choose(record.request);
-    const rules = networkRulesFor(workload.spec, policies.networkRules(own));
     const { networkRules } = isFirst && workload.container || await engine.get(id);
+    const containment = this.#containmentOf(workload, networkRules?.containment);
+    const rules = networkRulesFor(workload.spec, { ofPolicies: policies.networkRules(own), containment });
     if (JSON.stringify(networkRules) === JSON.stringify(rules)) return;
     await engine.setNetworkRules(id, rules);
+    workload.container &&= { ...workload.container, networkRules: rules };
+    this.#context.options.onChange();
     log.info("network rules of a workload changed", { id });
   }
 

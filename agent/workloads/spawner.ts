@@ -3,6 +3,7 @@ import {
   type VmSpawnRequest,
   VmSpawnRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Containment } from "../../runtime/contract/network_rules.ts";
 import {
   type ContainerInfo,
   type ContainerSpec,
@@ -293,6 +294,7 @@ async function createContainer(
   const { mounts } = acquired;
   const given = containerSpec(workload, {
     admission,
+    containment: context.options.later.apps?.containmentOf(record.request),
     secrets,
     mounts,
     capacity: ledger.capacity,
@@ -374,22 +376,24 @@ export async function reservePorts(
 }
 
 /**
- * Returns a workload's network rules: those that the cluster's policies impose, plus those that the workload
+ * Returns a workload's network rules: those that the cluster's policies and its scopes impose, plus those that the workload
  * itself requests.
  */
 export function networkRulesFor(
   { isInternal, isInternetOnly }: WorkloadSpec,
-  ofPolicies: Admission["networkRules"],
+  { ofPolicies, containment }: { ofPolicies: Admission["networkRules"]; containment?: Containment },
 ): Admission["networkRules"] {
-  if (isInternetOnly) return { ...ofPolicies, isInternetOnly, isInternal: true };
-  return isInternal ? { ...ofPolicies, isInternal } : ofPolicies;
+  const imposed = containment === undefined ? ofPolicies : { ...ofPolicies, containment };
+  if (isInternetOnly) return { ...imposed, isInternetOnly, isInternal: true };
+  return isInternal ? { ...imposed, isInternal } : imposed;
 }
 
 /** Returns the spec of a workload's container: the options of its request, and what this node adds to them. */
 function containerSpec(
   { id, spec, record }: Workload,
-  { admission, capacity, memory, secrets, mounts }: {
+  { admission, containment, capacity, memory, secrets, mounts }: {
     admission: Admission;
+    containment?: Containment;
     capacity: Capacity;
     memory: WorkloadContext["memory"];
     secrets: OpenedSecrets;
@@ -407,7 +411,7 @@ function containerSpec(
     image: spec.image,
     imageDigest: spec.imageDigest,
     signatures: admission.signatures,
-    networkRules: networkRulesFor(spec, admission.networkRules),
+    networkRules: networkRulesFor(spec, { ofPolicies: admission.networkRules, containment }),
     ...(admission.deniesRawSockets && { security: { ...spec.security, hasRawSockets: false } }),
     milliCpus: spec.milliCpus,
     memoryBytes: memoryLimit(spec, capacity),

@@ -292,6 +292,7 @@ export async function startManager(
     dependenciesOf: given.dependenciesOf ?? (() => []),
     groupOf: ({ slotId }) => ({ services: [], volumes: [], slotIds: [slotId] }),
     isRemoving: () => false,
+    containmentOf: () => undefined,
     currentFiles: () => Promise.resolve(undefined),
     isRollingOut: given.isRollingOut ?? (() => false),
   };

@@ -37,6 +37,19 @@ export interface NetworkRules {
    * no node or workload. Overrides `isInternal`.
    */
   isInternetOnly?: boolean;
+  /** Set if the container counts as a public client. `isInternal` and `isInternetOnly` are stricter, and override it. */
+  containment?: Containment;
+}
+
+/** What a contained container reaches besides the internet; see runtime/network/egress/containment.ts. */
+export interface Containment {
+  /** IPv4 and IPv6 networks in canonical form, which it reaches like any other container. */
+  openRanges: readonly string[];
+}
+
+/** Reports whether the rules may keep a container from the node's LAN, and so from name servers there. */
+export function isKeptFromLan(rules: NetworkRules | undefined): boolean {
+  return rules?.isInternetOnly === true || rules?.containment !== undefined;
 }
 
 /**

@@ -226,10 +226,10 @@ export class HostNetwork {
   /**
    * Blocks the given networks, in canonical form, for internet-only containers. Until the first call, the
    * previous agent's networks are blocked, or all networks if there was no previous agent. Throws `failed`,
-   * and the next {@linkcode ensureHost} then retries.
+   * and the next {@linkcode ensureHost} then retries. For `publicAddresses`, see {@linkcode HostAccess}.
    */
-  setClusterNetworks(networks: readonly string[]): Promise<void> {
-    return this.setHostAccess({ clusterNetworks: setElements(networks) });
+  setClusterNetworks(networks: readonly string[], publicAddresses: readonly string[] = []): Promise<void> {
+    return this.setHostAccess({ clusterNetworks: setElements(networks), publicAddresses });
   }
 
   /** Returns the separate nft table for one purpose, such as "private". `name` is a word in lower case. */

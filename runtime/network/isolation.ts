@@ -206,9 +206,10 @@ export class Isolation {
 
 function isSameAccess(a: Listing["access"], b: Listing["access"]): boolean {
   const text = (
-    { openPorts, allowedPorts, closedPorts, nodePorts, nodeAddresses, clusterNetworks }: HostAccess,
+    { openPorts, allowedPorts, closedPorts, nodePorts, nodeAddresses, clusterNetworks, ...rest }: HostAccess,
   ) =>
     [openPorts, allowedPorts, closedPorts, nodePorts, nodeAddresses, clusterNetworks ?? ALL_NETWORKS]
+      .concat([rest.publicAddresses, rest.publicPorts])
       .map((items) => [...new Set<number | string>(items)].sort().join()).join(";");
   return text(a) === text(b);
 }

@@ -9,6 +9,7 @@ import {
 } from "./connection_limits.ts";
 import { DOCKER_RESOLVER } from "./docker_resolver.ts";
 import { clusterNetworkSets, networkOf } from "./egress/cluster_networks.ts";
+import { containmentChains, containmentRules } from "./egress/containment.ts";
 import { internetOnlyChain } from "./egress/internet_only.ts";
 import { nameServerChains } from "./egress/name_server.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
@@ -51,6 +52,9 @@ export interface HostAccess {
    * egress/cluster_networks.ts. Defaults to all addresses.
    */
   clusterNetworks?: readonly string[];
+  /** The nodes' public IPv4 addresses, at which contained containers reach the TCP ports `publicPorts`. */
+  publicAddresses?: readonly string[];
+  publicPorts?: readonly number[];
 }
 
 /** Default port settings: no port of this host is open to containers, and no port of other machines is closed to them. */
@@ -125,6 +129,12 @@ export function ruleset(options: RulesetOptions): string {
   const toProxy = `${hostCondition(proxyHosts)}fib daddr type local tcp dport @open_ports`;
   const tunnel = `"${TUNNEL_INTERFACE}"`;
   const ours = `"${INTERFACE_PREFIX}*"`;
+  // The forward hook admits only the members of the container's private networks among these destinations.
+  const toMembers = [
+    `ip daddr ${own} ip daddr != ${subnet.gateway}`,
+    `${toVirtual} fib daddr type != local`,
+    `fib daddr oifname ${tunnel}`,
+  ];
   return `table ${table}
 delete table ${table}
 table ${table} {
@@ -140,9 +150,7 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
   }
   chain internal {
     ${toDns} return
-    ip daddr ${own} ip daddr != ${subnet.gateway} return
-    ${toVirtual} fib daddr type != local return
-    fib daddr oifname ${tunnel} return
+    ${toMembers.map((condition) => `${condition} return`).join("\n    ")}
     goto rejected
   }
 ${
@@ -150,7 +158,7 @@ ${
     toDns,
     toWorkloads: [`ip daddr ${own}`, `ip daddr ${virtualNetwork}`],
   })
-}  chain by_policy {
+}${containmentChains(subnet.gateway, toMembers)}  chain by_policy {
     ip saddr vmap @egress
     ip6 saddr vmap @egress6
     accept
@@ -328,6 +336,14 @@ function setBlocks(
     flags interval
     ${elements(clusterNetworkSets(access.clusterNetworks).ipv6)}
   }
+  set public_addresses {
+    typeof ip daddr
+    ${elements(access.publicAddresses ?? [])}
+  }
+  set public_ports {
+    typeof tcp dport
+    ${elements(access.publicPorts ?? [])}
+  }
   map egress {
     typeof ip saddr : verdict
     ${elements(mapElements("egress", containers, IPV4))}
@@ -410,6 +426,8 @@ export function accessChange(subnet: Subnet, access: HostAccess): string {
     ...replace("node_addresses6", nodeAddressSets(access).ipv6),
     ...replace("cluster_networks", clusterNetworkSets(access.clusterNetworks).ipv4),
     ...replace("cluster_networks6", clusterNetworkSets(access.clusterNetworks).ipv6),
+    ...replace("public_addresses", access.publicAddresses ?? []),
+    ...replace("public_ports", access.publicPorts ?? []),
   ]
     .join("\n") + "\n";
 }
@@ -446,6 +464,8 @@ export function parseListing(text: string): Listing {
       allowedPorts: ports("allowed_ports"),
       closedPorts: ports("closed_ports"),
       nodePorts: ports("node_ports"),
+      publicAddresses: items("public_addresses"),
+      publicPorts: ports("public_ports"),
       nodeAddresses: [...items("node_addresses"), ...ipv6Nodes.filter((address) => !isNat64(address))],
       ...text.includes("set cluster_networks {") && {
         clusterNetworks: ["cluster_networks", "cluster_networks6"].flatMap(items).map((item) =>
@@ -478,9 +498,10 @@ export function containerChains(address: string, rules: NetworkRules | undefined
   const add = (map: ContainerChain["map"], accepted: string[]) => {
     chains.push({ map, name: chainName(map, address), rules: [...accepted, "counter drop"] });
   };
-  if (rules?.egress !== undefined || rules?.isInternal || rules?.isInternetOnly) {
+  const jumps = egressJumps(rules ?? {});
+  if (rules !== undefined && (rules.egress !== undefined || jumps.length > 0)) {
     add("egress", [
-      ...rules.isInternetOnly ? ["jump internet_only"] : rules.isInternal ? ["jump internal"] : [],
+      ...jumps,
       ...rules.egress === undefined ? ["accept"] : egressTexts(rules.egress, rules.egressIpv6 ?? []),
     ]);
   }
@@ -492,6 +513,13 @@ export function containerChains(address: string, rules: NetworkRules | undefined
     );
   }
   return chains;
+}
+
+/** Returns the rules that pass a container's connections through the shared chain of its strictest mode. */
+function egressJumps({ isInternetOnly, isInternal, containment }: NetworkRules): string[] {
+  if (isInternetOnly) return ["jump internet_only"];
+  if (isInternal) return ["jump internal"];
+  return containment === undefined ? [] : containmentRules(containment);
 }
 
 /** Returns the definitions of the chains of all containers, as a part of the nft table. */

@@ -4,6 +4,7 @@
  * AppArmor, the image's users, and the files that are mounted in /etc.
  */
 
+import { isKeptFromLan } from "../contract/network_rules.ts";
 import { isDeepStrictEqual } from "node:util";
 import type { ContainerSpec } from "../engine.ts";
 import { directories, removeAll } from "../lib/files.ts";
@@ -230,7 +231,7 @@ export class HostSpecBuilder {
   #withDefaultDns<T extends ResolvConfOptions>(options: T): T {
     // Do not give the node's default name servers to a container that may reach only the internet, because
     // they may be in the LAN. The agent's name server queries them on the container's behalf.
-    if (options.networkRules?.isInternetOnly) return options;
+    if (isKeptFromLan(options.networkRules)) return options;
     return { ...options, dns: options.dns?.length ? options.dns : this.#dns };
   }
 

@@ -3,7 +3,7 @@ import { HOST_GATEWAY, type NetworkMode } from "../engine.ts";
 import { contains } from "../lib/cidr.ts";
 import { readIfExists } from "../lib/files.ts";
 import { isPrivateAddress } from "../access/private_address.ts";
-import { includesPort, type NetworkRules } from "../contract/network_rules.ts";
+import { includesPort, isKeptFromLan, type NetworkRules } from "../contract/network_rules.ts";
 
 /** Maximum number of characters that are read from the host's resolv.conf. */
 const MAX_LENGTH = 64 << 10;
@@ -96,7 +96,7 @@ export function containerResolvConf(host: HostResolvers, container: ResolvConfOp
     [
       "search",
       ...dns.includes(HOST_GATEWAY) ? [WORKLOAD_DOMAIN] : [],
-      ...networkRules?.isInternetOnly || dnsSearch.length > 0 ? [] : search,
+      ...isKeptFromLan(networkRules) || dnsSearch.length > 0 ? [] : search,
       ...dnsSearch.filter((domain) => domain !== "."),
     ],
     // Drop the option `rotate` if the agent's name server comes first, because the other servers cannot
@@ -118,7 +118,7 @@ function containerServers(
   if (dns.length > 0) return dns.includes(HOST_GATEWAY) ? [gateway] : dns;
   const [own, upstream] = [host.own, host.upstream].map((text) =>
     parseResolvConf(text).servers.filter((server) => isUsable(server) && !host.addresses.includes(server))
-      .filter((server) => !(networkRules?.isInternetOnly && isPrivateAddress(server)))
+      .filter((server) => !(isKeptFromLan(networkRules) && isPrivateAddress(server)))
   );
   // If the container may query the agent's name server, do not list systemd-resolved's upstream servers as
   // fallbacks. musl queries all servers at once, and the upstream servers would wrongly answer that the names

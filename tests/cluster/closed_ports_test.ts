@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { FIREWALL_POLL_MS } from "../../agent/network/ports/access/mod.ts";
 import { PortAccessRecords } from "../../agent/network/ports/access/records.ts";
 import { PortAccessRecorder } from "../../agent/network/ports/access/recorder.ts";
 import { FakePortForwarding } from "../../agent/network/ports/testing.ts";
@@ -127,6 +128,18 @@ Deno.test("a port that its service's node closes stays closed on all nodes", asy
     await untilClosed({ n1: [], n2: [] });
     assert.equal(await findings(), "");
   });
+
+  await t.step(
+    "a later closure reaches the other node without a deployment, but an opening does not",
+    async () => {
+      closing.add("n2");
+      await until("n1 closes the ports", () => closedOn("n1").length === 2, 4 * FIREWALL_POLL_MS);
+      closing.clear();
+      await untilClosed({ n1: BOTH, n2: [] });
+      await up({ env: ["A=1"] });
+      await untilClosed({ n1: [], n2: [] });
+    },
+  );
 
   await t.step("the upgrade records deployed ports, and check names them until a deployment", async () => {
     closing.add("n2");

@@ -286,6 +286,7 @@ export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
       resetClients: done,
       resetConnections: done,
       setClusterNetworks: done,
+      setHostAccess: done,
       setPeerSubnets: done,
       setPrivateNetworks: done,
       guardConnections: () => new AsyncDisposableStack(),

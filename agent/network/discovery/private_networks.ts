@@ -171,10 +171,14 @@ export class PrivateNetworks implements AsyncDisposable {
 
   /** Returns this node's containers if they have changed since the last call. */
   #changedClients(): Pick<NameTable, "clients"> | undefined {
-    const clients = this.#options.manager.list().flatMap(({ id, address, phase, spec }) => {
+    const clients = this.#options.manager.list().flatMap(({ id, address, phase, spec, container }) => {
       const isRunning = phase === "running" || phase === "stopping";
       if (!address || !(isRunning || this.#directory.idAt(address) === id)) return [];
-      const { dns, isInternal, isInternetOnly } = spec;
+      const { isInternal } = spec;
+      const containment = isInternal ? undefined : container?.networkRules?.containment;
+      // The name server would query a contained workload's own servers as the node, which reaches more.
+      const dns = containment === undefined ? spec.dns : [];
+      const isInternetOnly = containment?.openRanges.length === 0 || spec.isInternetOnly;
       return { id, address, hasNetworks: spec.networks.length > 0, dns, isInternal, isInternetOnly };
     });
     if (isDeepStrictEqual(clients, this.#clients)) return undefined;

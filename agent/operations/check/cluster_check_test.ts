@@ -40,6 +40,7 @@ Deno.test("the check of a thousand nodes does bounded work, and says what it has
     certificates: { statuses: () => [] },
     schedules: { list: () => [] },
     unconfirmed: { list: () => [] },
+    records: { list: () => [], read: () => undefined },
     policies: { judges: () => () => Promise.resolve(judge) },
     survey: {
       probe: (ids: readonly string[]) => (count.senders += ids.length, Promise.resolve(new Map())),

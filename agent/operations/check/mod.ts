@@ -152,6 +152,7 @@ export function openCheck(options: CheckOptions): Check {
     policies,
     eligibility,
     unconfirmed: options.revocation.unconfirmed,
+    records,
   });
   const list = new FindingList({ snapshots, check, probed, log });
   return {

@@ -75,7 +75,8 @@ export class NameResolver {
     const client = this.#clients.get(container);
     if (probe !== undefined) return { type: "A", data: [probe.virtualAddress] };
     if (client === undefined) return undefined;
-    if (!client.isInternetOnly) return this.#find(container, name) ?? this.#outside(client, name);
+    const found = this.#find(container, name);
+    if (found !== undefined || !client.isInternetOnly) return found ?? this.#outside(client, name);
     return isLocalName(name)
       ? { type: "unknown" }
       : { type: "forward", servers: this.#servers, isPublicOnly: true };

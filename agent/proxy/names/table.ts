@@ -43,7 +43,7 @@ export interface NameClient {
   dns: readonly string[];
   /** Whether the container can resolve only names in its private networks. */
   isInternal?: boolean;
-  /** Whether the container can resolve only public names. */
+  /** Whether the container can resolve only public names, besides those in its private networks. */
   isInternetOnly?: boolean;
 }
 

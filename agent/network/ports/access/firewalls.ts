@@ -29,6 +29,8 @@ export interface FirewallsOptions {
 export class Firewalls {
   readonly #options: FirewallsOptions;
   readonly #own: SharedRuns<Firewall>;
+  /** Called with each evaluation of this node's firewall. */
+  onRead?: (ports: readonly PublishedMapping[], closures: readonly Closure[]) => void;
 
   constructor(options: FirewallsOptions) {
     this.#options = options;
@@ -42,12 +44,14 @@ export class Firewalls {
     const interfaces = this.#options.interfaces();
     const machine = { firewall, interfaces, gateway, workload: ipv4Text(ipv4Number(gateway) + 1) };
     const addresses = [...interfaces.map(({ address }) => address), ...floatingAddresses];
-    return ports.map((each) => {
+    const closures = ports.map((each) => {
       const { hostAddress, hostPort: port, count } = each;
       // A port on another machine's address is the business of that machine's firewall.
       if (hostAddress !== undefined && !addresses.includes(hostAddress)) return Closure.NONE;
       return CLOSURES[closedFamilies({ ...each, port, lastPort: port + count - 1 }, machine)];
     });
+    this.onRead?.(ports, closures);
+    return closures;
   }
 
   /** Evaluates a node's firewall. Returns undefined if that fails. */

@@ -35,7 +35,7 @@ export interface DeployedPorts {
   signal?: AbortSignal;
 }
 
-/** Writes the records of port access: at a deployment, at a workload's first start, and at the upgrade. */
+/** Writes the records of port access: at a deployment, at a workload's first start, at a closure, and at the upgrade. */
 export class PortAccessRecorder {
   readonly #options: PortAccessRecorderOptions;
   /** Orders this node's additions of its own firewall to the records. */
@@ -90,6 +90,16 @@ export class PortAccessRecorder {
       await this.#addOwnFirewall(unread, { ...identity, publicPorts: request.publicPorts });
       if (request.replica === undefined) {
         await records.removeWhere(({ workloadId }) => workloadId !== "" && core.isStopped(workloadId));
+      }
+    });
+  }
+
+  /** Adds this node's firewall to the records of ports that it has closed. Throws if the firewall cannot be read. */
+  closing(ports: readonly PublishedMapping[]): Promise<void> {
+    return this.#lock.runExclusive(async () => {
+      for (const port of ports) {
+        const access = this.#options.records.get(port);
+        if (access !== undefined) await this.#addOwnFirewall([port], { ...access, publicPorts: [] });
       }
     });
   }

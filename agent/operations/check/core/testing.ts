@@ -21,6 +21,7 @@ export function problemsOf(snapshot: Snapshot): Finding[] {
     core: { list: () => [] },
     schedules: { list: () => [] },
     unconfirmed: { list: () => [] },
+    records: { list: () => [], read: () => undefined },
     settings: { differing: () => new Map() },
   });
   return RULES.filter(({ scopes }) => !scopes.includes("application"))

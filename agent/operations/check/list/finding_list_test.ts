@@ -43,6 +43,7 @@ function site() {
     certificates: { statuses: () => [] },
     schedules: { list: () => [] },
     unconfirmed: { list: () => [] },
+    records: { list: () => [], read: () => undefined },
     settings: { differing: () => new Map() },
     policies: { judges: () => () => Promise.resolve(undefined) },
     survey: {
