@@ -101,6 +101,8 @@ interface ProofEvent {
 export class ProofRecorder implements AsyncDisposable {
   readonly #options: ProofRecorderOptions;
   readonly #tracked = new Map<string, Tracked>();
+  /** When the logs of removed workloads were last written, in monotonic time. A file's own time may be wrong. */
+  readonly #endedMs = new Map<string, number>();
   readonly #queue = new KeyedLock({ maxPerKey: MAX_QUEUED_PER_LOG });
   readonly #places = new Semaphore(MAX_CONCURRENT_PROOFS);
   readonly #closing = new AbortController();
@@ -333,6 +335,7 @@ export class ProofRecorder implements AsyncDisposable {
     const entry: ProofEntry = { ...signBody(body, identity), ...spec };
     await tracked.log.append(entry, { identity, nowMs: nowMs() });
     tracked.lastMs = measuredMs;
+    if (kind === "stop" || kind === "gone") this.#endedMs.set(id, measuredMs);
     if (workload !== undefined) {
       workload.proof = proofMessage(entry);
       if (!proofEvent.isSample) this.#notify();
@@ -395,7 +398,12 @@ export class ProofRecorder implements AsyncDisposable {
     const { workloads, logs, monotonicMs, nowMs, log } = this.#options;
     if (monotonicMs() - this.#sweptMs < SWEEP_INTERVAL_MS) return;
     this.#sweptMs = monotonicMs();
-    const live = new Set([...workloads.list().map(({ id }) => id), ...this.#tracked.keys()]);
+    for (const [id, ms] of this.#endedMs) if (this.#sweptMs - ms > UNCOUNTED_MS) this.#endedMs.delete(id);
+    const live = new Set([
+      ...workloads.list().map(({ id }) => id),
+      ...this.#tracked.keys(),
+      ...this.#endedMs.keys(),
+    ]);
     const removed = await logs.sweep(live, { nowMs: nowMs(), retentionMs, sparedMs: UNCOUNTED_MS });
     if (removed > 0) log.info("removed expired proof logs of stopped workloads", { removed });
   }

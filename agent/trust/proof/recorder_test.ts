@@ -404,6 +404,21 @@ Deno.test("logs of stopped workloads expire", () =>
     await node.stop();
   }));
 
+Deno.test("a clock that is ahead lets no log expire before it is counted", () =>
+  inTempDir(async (dir) => {
+    const node = await startRecorder(dir);
+    const { id } = await node.manager.spawn(request());
+    await node.pass(9 * INTERVAL_MS);
+    await drain(node.clock, node.manager.stop(id));
+    await node.quiet();
+    node.skew.ms = Date.now() + 7 * 86_400_000;
+    await node.pass(2 * INTERVAL_MS);
+    assert.deepEqual(await node.logs.ids(), [id]);
+    await node.pass(10 * INTERVAL_MS);
+    assert.deepEqual(await node.logs.ids(), []);
+    await node.stop();
+  }));
+
 Deno.test("no log expires right after a long downtime", () =>
   inTempDir(async (dir) => {
     const path = `${dir}/proofs/00000000000a.jsonl`;

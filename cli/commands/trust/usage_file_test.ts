@@ -87,3 +87,19 @@ Deno.test("concurrent exports of usage share the maximum size", async () => {
   assert.match(results.find((each) => each.status === "rejected")?.reason.message, /other exports/);
   await testExport(nodes, options);
 });
+
+Deno.test("usage that 0.6.0 has exported is valid, and has the same totals", async () => {
+  const file = await Deno.readFile(new URL("../../../tests/formats/0.6.0/usage.jsonl", import.meta.url));
+  const { result, usage: [used] } = JSON.parse((await verify(file, "--json")).slice(2));
+  assert.equal(result, "VALID");
+  assert.partialDeepStrictEqual(used, {
+    name: "shop",
+    runningSeconds: 15.69,
+    cpuSeconds: 0.040997,
+    volumeGibHours: 0.000003814697265625,
+    networkInBytes: 6_015,
+    networkOutBytes: 3_154_588,
+    externalOutBytes: 0,
+  });
+  assert.equal(Math.round(used.memoryGibHours * 2 ** 20 * 3_600), 5_608);
+});
