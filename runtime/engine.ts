@@ -7,7 +7,7 @@ import type { RuntimeSelection, VmInfo } from "./contract/runtimes.ts";
 import type { DiskAmount, DiskLevel, DiskLevels, DiskUsage } from "./kernel/disk_level.ts";
 import type { ImageHealthcheck, PullProgress, SignatureRule } from "./contract/images.ts";
 import type { LogLimits, LogOwner } from "./contract/logs.ts";
-import type { LinkTraffic } from "./network/contract.ts";
+import type { LinkTraffic } from "./contract/link_traffic.ts";
 import type { NetworkRules } from "./contract/network_rules.ts";
 import type { ContainerMount, DeviceRequest, ExtraHost, RamFile } from "./contract/container_options.ts";
 

@@ -60,7 +60,7 @@ import { wasFenced } from "./fence.ts";
 import { Footprints } from "./footprints.ts";
 import { awaitThaw, isFrozen } from "./frozen.ts";
 import { collectGarbage, Leftovers } from "./garbage.ts";
-import type { LinkTraffic } from "../network/contract.ts";
+import type { LinkTraffic } from "../contract/link_traffic.ts";
 import { TaskMetrics } from "./metrics.ts";
 import { inDifferentNetworkNamespaces } from "./network_modes.ts";
 import { PauseCleanupProcesses } from "./pause_cleanup.ts";

@@ -1,3 +1,4 @@
+import type { LinkTraffic } from "../contract/link_traffic.ts";
 import type { NetworkRules } from "../contract/network_rules.ts";
 
 /**
@@ -55,18 +56,7 @@ export interface NetworkAttachOptions {
   onAddress?: (container: ContainerNetwork) => void;
 }
 
-/** What a container has received and sent over one link. A counter restarts at zero if another program removes it. */
-export interface LinkTraffic {
-  /** Id of the container. */
-  id: string;
-  /** Identifies the link. A container keeps it across restarts, unless it gets a new network. */
-  link: string;
-  networkInBytes: number;
-  networkOutBytes: number;
-  /** The part that came from the internet, or from clients of the proxy and of published ports. */
-  externalInBytes: number;
-  externalOutBytes: number;
-}
+export type { LinkTraffic };
 
 /** Numbers of objects removed by {@linkcode Network.collectGarbage}. */
 export interface NetworkGarbage {

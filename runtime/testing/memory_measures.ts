@@ -7,7 +7,7 @@ import {
   sumOf,
 } from "../kernel/disk_level.ts";
 import type { ContainerInfo, ContainerMetrics, ContainerUsage } from "../engine.ts";
-import type { LinkTraffic } from "../network/contract.ts";
+import type { LinkTraffic } from "../contract/link_traffic.ts";
 import { MemoryFiles } from "./memory_engine.ts";
 
 /** Base class of `MemoryEngine` that simulates the containers' resource usage, files and pausing. */
