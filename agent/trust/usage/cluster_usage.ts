@@ -138,10 +138,12 @@ export class ClusterUsage {
         signal.throwIfAborted();
       }
     }
+    // A gap that ended before a purge concerns the former owner, unless the clock was ahead at the purge.
     const concerns = subject === undefined
       ? undefined
       : (listed: string, gap: UsageGap) =>
-        scopesOverlap(subject, listed) && ownedSinceMs(listed) < gap.untilMs;
+        scopesOverlap(subject, listed) &&
+        (ownedSinceMs(listed) < gap.untilMs || ownedSinceMs(listed) > nowMs());
     const missing = nodes.flatMap((node) => gapsOf(node, { period, nowMs: nowMs(), concerns }));
     return { period, gaps: [...lost, ...missing, ...excess.gaps(period)] };
   }
@@ -151,6 +153,7 @@ export class ClusterUsage {
     const { core, members, client, namesOn } = this.#options;
     const sources = new Map<string, Source>();
     const problems = new Map<string, string>();
+    const versions = new Map<string, UsageDay[]>();
     const isOwn = ({ day, holder }: Source) => day.nodeId === holder.id;
     await askNodes(core, {
       signal,
@@ -159,6 +162,7 @@ export class ClusterUsage {
           .catch((error) => ({ days: [], problem: reasonOf(error) }));
         problems.set(holder.id, problem);
         for (const day of days) {
+          versions.getOrInsert(day.nodeId, []).push(day);
           const known = sources.get(dayKey(day));
           if (known === undefined || isOwn({ day, holder }) || !isOwn(known) && isNewer(day, known.day)) {
             sources.set(dayKey(day), { day, holder });
@@ -180,6 +184,7 @@ export class ClusterUsage {
       return {
         ...node,
         days: days.get(node.id) ?? [],
+        versions: versions.get(node.id),
         list: namesOn(node.id),
         problem: (problems.get(node.id) ?? absence) || undefined,
       };

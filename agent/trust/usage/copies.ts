@@ -8,6 +8,7 @@ import type { KnownNode } from "../../rpc/ask_nodes.ts";
 import { scopeCovers } from "../../spec/scope_names.ts";
 import { isSameBytes, verifyClaim } from "../beacon/identity.ts";
 import { parseIdentity } from "../proof/export.ts";
+import { credibleMs, isAhead } from "./gaps.ts";
 import type { Meter } from "./meter.ts";
 import { readUsage, withoutSupplement } from "./record.ts";
 import { type DayContent, dayKey, type DayPart, type UsageStore } from "./store.ts";
@@ -16,8 +17,6 @@ import { type DayContent, dayKey, type DayPart, type UsageStore } from "./store.
 const MAX_DAY_BYTES = 64 << 20;
 /** Timeout for sending the sums of one day, in milliseconds. */
 const SEND_MS = 60_000;
-/** How far the clocks of two nodes may differ and still count as right, in milliseconds. */
-const MAX_SKEW_MS = 60_000;
 /** Number of records that are verified before yielding to the event loop. */
 const VERIFIED_PER_TURN = 16;
 
@@ -50,7 +49,10 @@ export function copyService(
       const { store } = await local();
       const { day, ...content } = await receive(parts);
       if (day.nodeId !== nodeId && isNewer(day, store.find(day))) {
-        await store.write({ ...day, countedMs: credibleMs(day, { store, nowMs: nowMs() }) }, content);
+        // If the node is lost while its clock is ahead, its gap starts at the last copy with a credible time.
+        const earlier = store.days().filter((each) => each.nodeId === day.nodeId);
+        const countedMs = isAhead(day, nowMs()) ? credibleMs(earlier, nowMs()) : day.countedMs;
+        await store.write({ ...day, countedMs }, content);
       }
       return {};
     },
@@ -121,19 +123,6 @@ async function* withoutSupplements(parts: AsyncIterable<DayPart>): AsyncGenerato
 export function isNewer(day: UsageDay, other: UsageDay | undefined): boolean {
   return other === undefined || day.writtenMs > other.writtenMs ||
     day.writtenMs === other.writtenMs && day.hasSupplements && !other.hasSupplements;
-}
-
-/**
- * Returns until when a copy counts as complete. A node whose clock is ahead counts usage for hours that have not
- * begun. If that node is lost, its gap starts at the last copy with a credible time.
- */
-function credibleMs(
-  { nodeId, countedMs }: UsageDay,
-  { store, nowMs }: { store: UsageStore; nowMs: number },
-): number {
-  if (countedMs <= nowMs + MAX_SKEW_MS) return countedMs;
-  const earlier = store.days().filter((day) => day.nodeId === nodeId && day.countedMs <= nowMs + MAX_SKEW_MS);
-  return Math.max(0, ...earlier.map((day) => day.countedMs));
 }
 
 /** Collects the parts of one day. Throws `invalid` unless the day's node has signed each record. */

@@ -4,6 +4,9 @@ import type { NameList } from "./node_names.ts";
 import { DAY_MS, startOf } from "./record.ts";
 import type { Period } from "./totals.ts";
 
+/** How far the clocks of two nodes may differ and still count as right, in milliseconds. */
+const MAX_SKEW_MS = 60_000;
+const CLOCK_AHEAD = "its clock is ahead";
 const NOT_COUNTED = "its release did not count usage yet";
 
 /** What is known about a node whose usage belongs in a report. */
@@ -12,6 +15,8 @@ export interface ReportedNode {
   name: string;
   /** The newest version of each of its days that any node has. */
   days: readonly UsageDay[];
+  /** All versions of its days. */
+  versions?: readonly UsageDay[];
   /** Why the node has not supplied its current sums; absent if it has. */
   problem?: string;
   /** When the node was revoked or removed, in milliseconds since the epoch. */
@@ -44,6 +49,16 @@ export function gapWithin(period: Period, gap: Period & Partial<Omit<UsageGap, "
   return sinceMs < untilMs ? [create(UsageGapSchema, { ...gap, sinceMs, untilMs })] : [];
 }
 
+/** Reports whether a node wrote a day while its clock was ahead, and so counts usage for hours that have not begun. */
+export function isAhead({ countedMs }: UsageDay, nowMs: number): boolean {
+  return countedMs > nowMs + MAX_SKEW_MS;
+}
+
+/** Returns until when a node has counted with a credible clock, according to some of its days. */
+export function credibleMs(days: readonly UsageDay[], nowMs: number): number {
+  return Math.max(0, ...days.filter((day) => !isAhead(day, nowMs)).map(({ countedMs }) => countedMs));
+}
+
 function missingTimes(node: ReportedNode, { period, nowMs }: GapOptions): UsageGap[] {
   const gaps: UsageGap[] = [];
   const add = (sinceMs: number, toMs: number, reason: string) => {
@@ -59,13 +74,15 @@ function missingTimes(node: ReportedNode, { period, nowMs }: GapOptions): UsageG
     b.writtenMs - a.writtenMs || b.dayMs - a.dayMs
   ).at(0);
   if (newest === undefined) {
-    if (node.problem !== undefined) add(0, Infinity, node.problem);
+    const problem = node.days.length > 0 ? CLOCK_AHEAD : node.problem;
+    if (problem !== undefined) add(0, Infinity, problem);
     return gaps;
   }
   if (newest.wasUpgraded) add(0, newest.firstMs, NOT_COUNTED);
   const days = new Map(node.days.map((day) => [day.dayMs, day]));
   const firstDayMs = startOf(Math.max(period.sinceMs, newest.firstMs), DAY_MS);
-  const endMs = Math.min(newest.countedMs, period.untilMs, nowMs);
+  const countedMs = isAhead(newest, nowMs) ? credibleMs(node.versions ?? [], nowMs) : newest.countedMs;
+  const endMs = Math.min(countedMs, period.untilMs);
   for (let dayMs = firstDayMs; dayMs < endMs; dayMs += DAY_MS) {
     const day = days.get(dayMs);
     if (day !== undefined && day.writtenMs >= newest.writtenMs) continue;
@@ -73,8 +90,9 @@ function missingTimes(node: ReportedNode, { period, nowMs }: GapOptions): UsageG
     add(fromMs, Math.min(dayMs + DAY_MS, endMs), "no node that responds has its sums");
   }
   const wasRemoved = newest.isLast && node.endedMs !== undefined;
-  if (node.problem !== undefined && !wasRemoved) {
-    add(Math.max(newest.countedMs, newest.firstMs), Infinity, node.problem);
+  if (isAhead(newest, nowMs)) add(countedMs, Infinity, CLOCK_AHEAD);
+  else if (node.problem !== undefined && !wasRemoved) {
+    add(Math.max(countedMs, newest.firstMs), Infinity, node.problem);
   }
   return gaps;
 }

@@ -11,7 +11,7 @@ import type { NodeIdentity } from "../beacon/identity.ts";
 import { identityFields } from "../proof/export.ts";
 import type { ProofLogs } from "../proof/log.ts";
 import { type Clocks, type ClockState, UsageClock } from "./clock.ts";
-import { type Account, isSameRun, Ledger, type LedgerState, type Reading } from "./ledger.ts";
+import { type Account, Ledger, type LedgerState, type Reading } from "./ledger.ts";
 import type { NameOwners } from "./owners.ts";
 import { type LogCursor, readNewProofs } from "./proof_cursor.ts";
 import {
@@ -95,6 +95,8 @@ export class Meter {
   #ledger: Ledger;
   /** The previous sizes of the workloads' files by workload id, and their monotonic time. */
   #files = { bytes: new Map<string, number>(), steadyMs: 0 };
+  /** The owner at the start of each workload that has no cursor yet, by workload id. */
+  readonly #starts = new Map<string, number>();
   #unstoredBytes = 0;
   /** The signed lines of the open days, by the JSON of their bodies. */
   #signed = new Map<string, string>();
@@ -160,6 +162,16 @@ export class Meter {
     this.#hasChanged = false;
   }
 
+  /** Until when the saved sums are complete, by the meter's own clock. */
+  get countedMs(): number {
+    return (this.#progress.countedMs ?? 0) - this.#options.proofIntervalMs;
+  }
+
+  /** Notes whose a new workload is. It may be gone, and its scope purged, before its proofs are counted. */
+  noteSpawn(id: string, name: string): void {
+    this.#starts.set(id, this.#options.owners.ownedSinceMs(name));
+  }
+
   /** Counts the traffic since the previous call. The links of one workload must be in the order of their use. */
   async countTraffic(links: readonly LinkTraffic[]): Promise<void> {
     using _permit = await this.#lock.acquire();
@@ -213,14 +225,15 @@ export class Meter {
     const hourMs = startOf(atMs, HOUR_MS);
     const due = volumes.filter(({ id }) => known[id]?.hourMs !== hourMs);
     if (due.length === 0) return;
+    const accounts = due.map(({ name }) => ({ name, ownedSinceMs: this.#options.owners.ownedSinceMs(name) }));
     const sizes = await measure(due);
-    for (const [index, { id, name }] of due.entries()) {
+    for (const [index, { id }] of due.entries()) {
       const before = Object.hasOwn(known, id) ? known[id] : undefined;
       const bytes = sizes[index];
       const kib = bytes === undefined ? before?.kib : Math.ceil(bytes / 1_024);
       if (kib === undefined) continue;
       using _permit = await this.#lock.acquire();
-      this.#change().setVolume(this.#account(name, atMs), { id, kib, atMs });
+      this.#change().setVolume(accounts[index], { id, kib, atMs });
       known[id] = { hourMs, kib };
     }
   }
@@ -239,25 +252,28 @@ export class Meter {
 
   /** Counts the new proofs of a workload. */
   async #countProofs(id: string, untilMs: number): Promise<void> {
-    const { logs, nameOf } = this.#options;
+    const { logs, nameOf, owners } = this.#options;
     const progress = this.#progress;
     const cursor: LogCursor | undefined = progress.logs[id];
     const read = await readNewProofs(logs.path(id), { cursor, id, name: nameOf(id) });
     if (read === undefined) return void delete progress.logs[id];
+    const { name } = read.cursor;
+    // A purge leaves no workload of the former owner. Clocks can be wrong, so times decide only as a last resort.
+    let ownedSinceMs = cursor?.ownedSinceMs ??
+      (nameOf(id) ? owners.ownedSinceMs(name) : this.#starts.get(id));
     let previous = placedReading(cursor);
     for (const proof of read.readings) {
-      // Whatever its clock has shown, the proof was written since the previous count.
-      const next = { ...proof, at_ms: Math.min(Math.max(proof.at_ms, progress.countedMs ?? 0), untilMs) };
-      const startedMs = Math.min(
-        startOfRun(next),
-        isSameRun(previous, next) ? startOfRun(previous) : Infinity,
-      );
+      // Whatever its clock has shown, the proof was written, and a new log's run began, since the previous count.
+      const earliestMs = (progress.countedMs ?? 0) + (cursor === undefined ? proof.wall_ms : 0);
+      const next = { ...proof, at_ms: Math.min(Math.max(proof.at_ms, earliestMs), untilMs) };
+      ownedSinceMs ??= owners.ownedSinceMs(name, startOfRun(next));
       if (cursor?.reading !== undefined || next.at_ms >= progress.floorMs) {
-        this.#change().addProof(this.#account(read.cursor.name, startedMs), { previous, next });
+        this.#change().addProof({ name, ownedSinceMs }, { previous, next });
       } else if (next.at_ms < progress.firstMs) progress.wasUpgraded = true;
       previous = next;
     }
-    progress.logs[id] = { ...read.cursor, placedMs: previous?.at_ms };
+    progress.logs[id] = { ...read.cursor, placedMs: previous?.at_ms, ownedSinceMs };
+    this.#starts.delete(id);
   }
 
   /** Looks a workload up in its proofs, which outlast it. Returns undefined before its first proof. */
@@ -265,8 +281,10 @@ export class Meter {
     const { logs } = this.#progress;
     if (logs[id]?.reading === undefined) await this.#countProofs(id, nowMs);
     const reading = placedReading(logs[id]);
-    return reading &&
-      { account: this.#account(logs[id].name, startOfRun(reading)), startedMs: startOfRun(reading) };
+    if (reading === undefined) return undefined;
+    const startedMs = startOfRun(reading);
+    const { name, ownedSinceMs = this.#options.owners.ownedSinceMs(name, startedMs) } = logs[id];
+    return { account: { name, ownedSinceMs }, startedMs };
   }
 
   async #storeState(): Promise<void> {
@@ -281,7 +299,7 @@ export class Meter {
   }
 
   async #writeDays(atMs: number): Promise<void> {
-    const { store, identity, identity: { nodeId }, nodeName, proofIntervalMs } = this.#options;
+    const { store, identity, identity: { nodeId }, nodeName } = this.#options;
     const { firstMs, wasUpgraded } = this.#progress;
     const signer = canonicalJson(identityFields(identity));
     const known = signer === this.#signedWith ? this.#signed : undefined;
@@ -303,7 +321,7 @@ export class Meter {
         records.push({ name: body.name, line: signed.get(key)! });
         if (signed.size % SIGNED_PER_TURN === 0) await nextTurn();
       }
-      const times = { dayMs, firstMs, writtenMs, countedMs: atMs - proofIntervalMs };
+      const times = { dayMs, firstMs, writtenMs, countedMs: this.countedMs };
       const day = create(UsageDaySchema, {
         nodeId,
         nodeName,
@@ -339,11 +357,6 @@ export class Meter {
     this.#hasChanged = true;
     this.#isLast = false;
     return this.#ledger;
-  }
-
-  /** Returns the account of whoever had a name at a time. */
-  #account(name: string, atMs: number): Account {
-    return { name, ownedSinceMs: this.#options.owners.ownedSinceMs(name, atMs) };
   }
 }
 

@@ -27,7 +27,7 @@ class Bench implements Disposable {
   /** The true time, and by how much the node's clock is ahead. */
   nowMs = DAY;
   skewMs = 0;
-  purgedMs = Infinity;
+  purgedMs = 0;
   store!: UsageStore;
   meter!: Meter;
 
@@ -198,7 +198,7 @@ Deno.test("two owners of a name in one hour have separate records", async () => 
   bench.nowMs = DAY + 9_000;
   await bench.prove("shop/web.1");
   bench.nowMs = DAY + 15_000;
-  await bench.prove("shop/web.1", { generation: 2, startedMs: DAY + 11_000 });
+  await bench.prove("shop/web.2", { startedMs: DAY + 11_000 });
   const figures = (await bench.totals()).map((each) => [each.ownedSinceMs, each.runningSeconds]);
   assert.deepEqual(figures, [[0, 9], [bench.purgedMs, 4]]);
 });

@@ -126,19 +126,18 @@ export class NodeUsage implements Feature {
     this.#loops = [
       repeat(async () => {
         const { store, meter, names } = await this.#local.get();
-        await names.renew(Date.now() - this.#node.config.proofIntervalMs, async () => {
-          await names.add(await presentNames(sources));
-          await store.sweep({ nowMs: Date.now(), uptimeMs: performance.now() });
-          await meter.save();
-          return await this.#send(signal) || this.#options.cluster.core.nodes().length === 1;
-        });
+        await store.sweep({ nowMs: Date.now(), uptimeMs: performance.now() });
+        const send = async () => await this.#send(signal) || this.#options.cluster.core.nodes().length === 1;
+        await names.renew({ present: () => presentNames(sources), meter, send });
       }, { ...options, pauseMs: MEASURES_PER_SEND * intervalMs }),
       repeat(async () => {
-        const { names } = await this.#local.get();
+        const { meter, names } = await this.#local.get();
         presentNames(sources).then((present) => names.add(present)).catch(onError);
-        for await (const { id } of sources.manager.watch(signal)) {
+        for await (const { id, type } of sources.manager.watch(signal)) {
           const name = nameOfWorkload(sources, id);
-          if (name !== undefined) names.add([name]).catch(onError);
+          if (name === undefined) continue;
+          if (type === "spawned") meter.noteSpawn(id, name);
+          names.add([name]).catch(onError);
         }
       }, options),
       repeat(async () => await measureVolumes((await this.#local.get()).meter, sources), options),

@@ -1,6 +1,7 @@
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { RecordKey } from "../../cluster/records/core/kinds.ts";
 import type { Records } from "../../cluster/records/records.ts";
+import type { Meter } from "./meter.ts";
 import { type NameOwners, OWNER_PREFIX } from "./owners.ts";
 
 /** Number of names in a list beyond which the pattern of a scope stands for the scope's further names. */
@@ -18,6 +19,12 @@ export interface NodeNamesOptions {
   owners: Pick<NameOwners, "patternOf">;
   /** From when the list is complete, unless the node has published one before. */
   sinceMs: number;
+}
+
+export interface Renewal {
+  present(): Promise<readonly string[]>;
+  meter: Pick<Meter, "save" | "countedMs">;
+  send(): Promise<boolean>;
 }
 
 /**
@@ -52,12 +59,15 @@ export class NodeNames {
   }
 
   /**
-   * Runs `copy`, which adds the node's present names and then copies its sums. If `copy` returns true, the
-   * sums are safe until `countedMs`, and the earlier names are dropped.
+   * Adds the `present` names, saves the sums, and sends them. If `send` returns true, the sums are safe, and the
+   * earlier names are dropped.
    */
-  async renew(countedMs: number, copy: () => Promise<boolean>): Promise<void> {
+  async renew({ present, meter, send }: Renewal): Promise<void> {
     this.#recent = new Set();
-    if (await copy()) {
+    await this.add(await present());
+    await meter.save();
+    const { countedMs } = meter;
+    if (await send()) {
       if (this.#recent.size < this.#names.size || countedMs < this.#sinceMs) this.#sinceMs = countedMs;
       this.#names = new Set(this.#recent);
     }

@@ -81,8 +81,10 @@ export class NameOwners {
     for (const record of this.#records.list(OWNER_PREFIX)) {
       if (record.atMs < nowMs - RETENTION_MS) await this.#records.remove(record.key);
     }
+    // A time also tells the owners apart, so it must grow even if the clock is behind.
+    const atMs = Math.max(nowMs, this.#latest(keys) + 1);
     for (const key of keys) {
-      const times = [...this.#times(key), nowMs].slice(-MAX_TIMES);
+      const times = [...this.#times(key), atMs].slice(-MAX_TIMES);
       await this.#records.put(key, new TextEncoder().encode(times.join()));
     }
   }

@@ -11,6 +11,8 @@ const TAIL_BYTES = 16 << 10;
 export interface LogCursor {
   /** The name for which the workload's usage is counted. */
   name: string;
+  /** Which owner of the name the workload has. Absent in the state of release 0.6.0. */
+  ownedSinceMs?: number;
   /** Size of the log when it was read, in bytes. */
   bytes: number;
   /** The newest proof that was read. */

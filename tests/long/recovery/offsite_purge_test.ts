@@ -51,6 +51,7 @@ Deno.test("offsite backups keep a purged application until the owner asks, and t
   assert.equal(await Deno.readTextFile(`${node.dataDir}/volumes/shop_shared/data/text`), "wiki");
   const lists = [await run(node, "apps"), await run(node, "volume list"), await run(node, "secret list")];
   assert.doesNotMatch(lists.join(""), /shop(?!_shared)|pgdata/);
+  assert.match(await run(node, "usage wiki --since 1d"), /^Gap: the usage of the cluster .* was recovered/m);
 });
 
 Deno.test("a purge of a scope deletes its offsite backups, also of volumes that are long gone", async () => {
