@@ -1,3 +1,4 @@
+import type { LinkTraffic } from "../contract/link_traffic.ts";
 import type { NetworkRules } from "../contract/network_rules.ts";
 import { allDone, untilAborted } from "../lib/async.ts";
 import type { RunCommand } from "../lib/command.ts";
@@ -20,7 +21,6 @@ import {
 } from "./cni.ts";
 import {
   type ContainerNetwork,
-  type LinkTraffic,
   type Network,
   type NetworkAttachOptions,
   type NetworkGarbage,

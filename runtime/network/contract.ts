@@ -56,8 +56,6 @@ export interface NetworkAttachOptions {
   onAddress?: (container: ContainerNetwork) => void;
 }
 
-export type { LinkTraffic };
-
 /** Numbers of objects removed by {@linkcode Network.collectGarbage}. */
 export interface NetworkGarbage {
   netns: number;

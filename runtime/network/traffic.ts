@@ -4,11 +4,11 @@
  */
 
 import { Mutex } from "async-mutex";
+import type { LinkTraffic } from "../contract/link_traffic.ts";
 import type { RunCommand } from "../lib/command.ts";
 import { parseInterfaces } from "../kernel/interface_counters.ts";
 import { PROXY_USER } from "../lib/processes.ts";
 import { type Chain, contentOf, isListed, replacement } from "./changes/table_script.ts";
-import type { LinkTraffic } from "./contract.ts";
 import { VETH_PREFIX } from "./interface_names.ts";
 import { Nft } from "./nft.ts";
 import { IS_PRIVATE, PUBLISHED_BIT } from "./tables.ts";

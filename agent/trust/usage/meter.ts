@@ -6,7 +6,7 @@ import { JsonFile } from "../../../runtime/lib/json_file.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { compareTexts } from "../../../runtime/lib/text.ts";
-import type { LinkTraffic } from "../../../runtime/network/contract.ts";
+import type { LinkTraffic } from "../../../runtime/contract/link_traffic.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { identityFields } from "../proof/export.ts";
 import type { ProofLogs } from "../proof/log.ts";

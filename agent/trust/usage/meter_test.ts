@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { silentLog as log } from "../../../runtime/lib/log.ts";
-import type { LinkTraffic } from "../../../runtime/network/contract.ts";
+import type { LinkTraffic } from "../../../runtime/contract/link_traffic.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import type { ProofBody } from "../proof/body.ts";
 import { signBody } from "../proof/entry.ts";

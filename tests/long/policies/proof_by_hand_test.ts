@@ -3,9 +3,9 @@ import { memoryIdentity } from "../../../agent/trust/beacon/testing.ts";
 import { compact } from "../../../agent/trust/proof/log.ts";
 import { entryLine, peekLine, signBody } from "../../../agent/trust/proof/entry.ts";
 import { exportText } from "../../../agent/trust/proof/export.ts";
-import { PROOFS_FORMAT, sealFile } from "../../../agent/trust/proof/sealed_file.ts";
+import { openSealed, PROOFS_FORMAT, sealFile } from "../../../agent/trust/proof/sealed_file.ts";
 import { followingBody, testLog } from "../../../agent/trust/proof/testing.ts";
-import { testExport } from "../../../agent/trust/usage/testing.ts";
+import { busyDay, testExport } from "../../../agent/trust/usage/testing.ts";
 import { verifyByHand } from "./by_hand.ts";
 
 Deno.test("proofs are verified with jq and openssl as documented, forged ones are detected", async () => {
@@ -73,13 +73,31 @@ Deno.test("the documented script verifies the logs of several nodes and their se
   await assertChangesFail(seal([]));
 });
 
-Deno.test("the documented script verifies exported usage, and prints its CPU time", async () => {
+Deno.test("the documented script verifies exported usage, and prints its figures", async () => {
   const nodes = [memoryIdentity(), memoryIdentity()];
   const file = await testExport(nodes, { days: [0, 1] });
   const by = `exported by ${nodes[0].nodeId}`;
-  assert.deepEqual(await verifyByHand(file), { code: 0, out: `shop 108 CPU seconds\nVALID, ${by}\n` });
+  /** Returns the output for so many hours of `busyDay`. */
+  const figures = (hours: number) => {
+    const { volumes: _, ...day } = busyDay("n1", { name: "shop", dayMs: 0 });
+    const lines = Object.entries(day).flatMap(([name, sums]) =>
+      Array.isArray(sums) ? `shop ${name} ${sums[0] * hours}\n` : []
+    );
+    return lines.sort().join("");
+  };
+  assert.deepEqual(await verifyByHand(file), { code: 0, out: `${figures(72)}VALID, ${by}\n` });
   const gapped = await verifyByHand(await testExport(nodes, { days: [0], hasGap: true }));
-  assert.deepEqual(gapped, { code: 1, out: `shop 36 CPU seconds\nINCOMPLETE, ${by}: node n2: it is down\n` });
+  assert.deepEqual(gapped, { code: 1, out: `${figures(24)}INCOMPLETE, ${by}: node n2: it is down\n` });
+  const opened = openSealed(file);
+  assert("sections" in opened);
+  const { lines } = opened.sections[1];
+  opened.sections[1].lines = lines.with(0, lines[0].replace("2000000", "9000000"));
+  assert.equal(
+    (await verifyByHand(sealFile(opened, { identity: nodes[0], nowMs: 1 }))).out,
+    "INVALID: a hash\n",
+  );
+  const released = await Deno.readFile(new URL("../../formats/0.6.0/usage.jsonl", import.meta.url));
+  assert.match((await verifyByHand(released)).out, /^shop network_out_bytes 3154588$.*^VALID/ms);
   const twice = await verifyByHand(await testExport(nodes, { days: [0, 0] }));
   assert.equal(twice.out, "INVALID: a record appears twice\n");
   await assertChangesFail(file);
