@@ -6,6 +6,7 @@ import type { Usage, UsageGap } from "../../../proto/gen/hypercore/v1/usage_pb.t
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { scopeCovers } from "../../spec/scope_names.ts";
 import { openSealed } from "../proof/sealed_file.ts";
+import { SETTLE_MS } from "./clock.ts";
 import { exportUsage, verifyUsage } from "./export.ts";
 import { DAY_MS, HOUR_MS } from "./record.ts";
 import { PROOF_INTERVAL_MS, type Run, tenant, TestCluster, type TestNode } from "./test_cluster.ts";
@@ -53,8 +54,9 @@ class Story {
   #spawned = 0;
   /** The runs whose last minute a death may have erased. */
   readonly #killed = new Set<Run>();
-  /** The nodes whose clock has been ahead. */
-  readonly #erring = new Set<TestNode>();
+  /** The nodes that could believe a wrong clock, because it has lasted or because their agent has started with it. */
+  readonly #misled = new Set<TestNode>();
+  readonly #restarted = new Set<TestNode>();
   /** What is going to happen, by its true time. */
   readonly #plans = new Map<number, (() => unknown)[]>();
   /** What has happened, for the message of a failure. */
@@ -117,20 +119,26 @@ class Story {
     this.#note(`${node.name} dies`);
     this.#plan(1, () => this.#check(this.#pick(SCOPES)));
     if (this.#random.int(4) === 0) this.#plan(120, () => node.endedMs = this.#cluster.nowMs);
-    else this.#plan(this.#pick([20, 200, 700]), () => this.#note(`${node.name} returns`, node.start()));
+    else this.#plan(this.#pick([20, 200, 700]), () => this.#restart(node));
   }
 
   async #crashAgent(node: TestNode): Promise<void> {
     for (const run of node.stopped) this.#killed.add(run);
-    await this.#note(`the agent of ${node.name} crashes`, node.start());
+    await this.#restart(node);
+  }
+
+  async #restart(node: TestNode): Promise<void> {
+    this.#restarted.add(node);
+    if (node.aheadMs !== 0) this.#misled.add(node);
+    await this.#note(`${node.name} starts a new agent`, node.start());
   }
 
   #changeClock(node: TestNode): void {
     if (node.aheadMs !== 0) return;
     node.aheadMs = this.#pick([-1, 1]) * this.#pick([10 * MINUTE_MS, 2 * HOUR_MS, 7 * DAY_MS]);
-    if (node.aheadMs > 0) this.#erring.add(node);
     const seconds = this.#pick([5, 70, 240, 700]);
     this.#note(`the clock of ${node.name} is ${node.aheadMs / MINUTE_MS} minutes ahead for ${seconds} s`);
+    if (seconds * 1_000 >= SETTLE_MS) this.#misled.add(node);
     this.#plan(seconds, () => node.aheadMs = 0);
   }
 
@@ -177,7 +185,9 @@ class Story {
         expect(Math.abs(billed[1] + billed[2] - billed[0]) < 0.01, `the periods do not add up: ${billed}`);
         for (const [index, bill] of bills.entries()) {
           const workS = sum(
-            runs.map((run) => this.#workS(run, bill) + this.#shiftedS(run, bill, bills[0].gaps)),
+            runs.map((run) =>
+              this.#workS(run, bill, this.#blurMs(run)) + this.#shiftedS(run, bill, bills[0].gaps)
+            ),
           );
           const dueS = 0.95 * sum(runs.map((run) => this.#dueS(run, bill)));
           expect(
@@ -200,21 +210,22 @@ class Story {
     assert.deepEqual([verified.usage, verified.gaps], [bill.usage, bill.gaps]);
   }
 
-  /** Returns the most seconds of a run that a period's bill may have. */
-  #workS({ startMs, endMs }: Run, { sinceMs, untilMs }: Period): number {
-    const fromMs = Math.max(startMs, sinceMs - BLUR_MS);
-    return Math.max(0, Math.min(endMs, this.#cluster.nowMs, untilMs + BLUR_MS) - fromMs) / 1_000;
+  /** A node cannot tell a wrong clock from a downtime. After both, only the sum of all periods must be right. */
+  #blurMs({ node }: Run): number {
+    return this.#misled.has(node) && this.#restarted.has(node) ? 8 * DAY_MS : BLUR_MS;
+  }
+
+  /** Returns the seconds of a run in a period that is widened by `blurMs`. */
+  #workS({ startMs, endMs }: Run, { sinceMs, untilMs }: Period, blurMs: number): number {
+    const fromMs = Math.max(startMs, sinceMs - blurMs);
+    return Math.max(0, Math.min(endMs, this.#cluster.nowMs, untilMs + blurMs) - fromMs) / 1_000;
   }
 
   /** Returns the seconds that a node whose clock is ahead may have moved into a later period. They are a gap. */
   #shiftedS(run: Run, { sinceMs }: Period, gaps: UsageGap[]): number {
-    const before = { ...run, endMs: Math.min(run.endMs, sinceMs - BLUR_MS) };
-    const hasClockErred = this.#erring.has(run.node);
-    return sum(
-      gaps.filter(({ nodeId }) => hasClockErred && nodeId === run.node.id).map((gap) =>
-        this.#workS(before, gap)
-      ),
-    );
+    const before = { ...run, endMs: Math.min(run.endMs, sinceMs - this.#blurMs(run)) };
+    const own = gaps.filter(({ nodeId }) => this.#misled.has(run.node) && nodeId === run.node.id);
+    return sum(own.map((gap) => this.#workS(before, gap, BLUR_MS)));
   }
 
   /** Returns the seconds of a run that a period's bill must have: those that no gap or missing proof explains. */
@@ -225,12 +236,9 @@ class Story {
     const own = gaps.filter(({ nodeId, names }) =>
       nodeId === run.node.id && (names.length === 0 || scopeCovers(names.join(), run.name))
     );
+    const toMs = Math.min(provenMs, untilMs - this.#blurMs(run));
     let seconds = 0;
-    for (
-      let ms = Math.max(run.startMs, sinceMs + BLUR_MS);
-      ms < Math.min(provenMs, untilMs - BLUR_MS);
-      ms += 1_000
-    ) {
+    for (let ms = Math.max(run.startMs, sinceMs + this.#blurMs(run)); ms < toMs; ms += 1_000) {
       if (!own.some((gap) => gap.sinceMs <= ms && ms < gap.untilMs)) seconds++;
     }
     return seconds;
