@@ -1,4 +1,6 @@
 import type { OpenCalls } from "./open_calls.ts";
+import type { AccessRule } from "../rpc/access.ts";
+import { type NewEntry, REFUSED } from "../rpc/audit_entry.ts";
 import { ANYONE, LOCAL, type Principal } from "../rpc/principal.ts";
 import { TokenBuckets } from "../../runtime/lib/token_buckets.ts";
 
@@ -19,13 +21,13 @@ export const MAX_REQUEST_VALUES = 262_144;
 export const MAX_CALL_BURST = 2_000;
 /** Sustained rate of a token's calls on a node, per second. Further calls get `resource_exhausted`. */
 export const MAX_CALL_RATE = 200;
+/** Maximum burst of one token's audit entries on a node. Further audited calls get `resource_exhausted`. */
+export const MAX_RECORDED_BURST = 1_250;
+/** The part of that burst which commands and file transfers cannot use, so that the token can still stop a workload. */
+export const RESERVED_FOR_CHANGES = 250;
 /**
- * Maximum burst of audited calls that one token can make on a node. Further calls get `resource_exhausted`.
- */
-export const MAX_RECORDED_BURST = 1_000;
-/**
- * Sustained rate of one token's audited calls on a node, per second. The low rate keeps a token from quickly
- * pushing its older entries out of the audit log. Further calls get `resource_exhausted`.
+ * Sustained rate of one token's audit entries on a node, per second. The low rate keeps a token from quickly
+ * pushing its older entries out of the audit log. Further audited calls get `resource_exhausted`.
  */
 export const MAX_RECORDED_RATE = 1;
 /**
@@ -34,6 +36,12 @@ export const MAX_RECORDED_RATE = 1;
  * Further calls get `resource_exhausted`.
  */
 export const MAX_OPEN_CALLS = 192;
+
+/** Why a call exceeds a token's limits, and when to repeat it. */
+export interface RateRefusal {
+  reason: string;
+  retryAfterSeconds: number;
+}
 
 /** Limits the calls of each API token on this node. The token in the data directory has no limits. */
 export class CallLimits {
@@ -51,20 +59,29 @@ export class CallLimits {
     this.#nowMs = nowMs;
   }
 
-  /**
-   * Counts an API call against the rate limits of the client's token. Returns an error message if the call
-   * exceeds a limit.
-   */
-  admit({ name }: Principal, { isRecorded }: { isRecorded: boolean }): string | undefined {
+  /** Counts an API call against the rate limits of the client's token. Returns a refusal if it exceeds one. */
+  admit({ name }: Principal, rule: Pick<AccessRule, "recorded" | "entersWorkload">): RateRefusal | undefined {
     if (name === LOCAL.name || name === ANYONE.name) return undefined;
-    const refusal = (reason: string) =>
-      `Cannot handle the request: the token "${name}" ${reason}; try again later`;
+    const refusal = (reason: string, waitMs = 1_000): RateRefusal => {
+      const retryAfterSeconds = Math.ceil(waitMs / 1_000);
+      const remedy = `try again in ${retryAfterSeconds} s`;
+      return {
+        reason: `Cannot handle the request: the token "${name}" ${reason}; ${remedy}`,
+        retryAfterSeconds,
+      };
+    };
+    const nowMs = this.#nowMs();
     if (this.#open.countOf(name) >= MAX_OPEN_CALLS) return refusal(`has ${MAX_OPEN_CALLS} open calls`);
-    if (!this.#all.take(name, this.#nowMs())) {
-      return refusal(`makes more than ${MAX_CALL_RATE} calls per second`);
-    }
-    if (isRecorded && !this.#recorded.take(name, this.#nowMs())) {
-      return refusal(`makes more than ${MAX_RECORDED_RATE * 60} changes per minute`);
-    }
+    if (!this.#all.take(name, nowMs)) return refusal(`makes more than ${MAX_CALL_RATE} calls per second`);
+    const cost = rule.entersWorkload ? 1 + RESERVED_FOR_CHANGES : 1;
+    const waitMs = this.#recorded.dueMs(name, { cost, nowMs }) - nowMs;
+    if (rule.recorded === undefined || waitMs <= 0) return undefined;
+    return refusal(`causes more than ${MAX_RECORDED_RATE * 60} entries in the audit log per minute`, waitMs);
+  }
+
+  /** Counts an audit entry against its token's limit. Calls that were already admitted may overdraw the limit. */
+  countEntry({ who, via, result }: NewEntry): void {
+    if (via !== undefined || result === REFUSED.limit) return;
+    this.#recorded.charge(who, { cost: 1, nowMs: this.#nowMs() });
   }
 }

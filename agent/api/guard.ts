@@ -72,6 +72,8 @@ export function authHeaders(
 export interface AccessRefusal {
   kind: "foreign" | "no-token" | "wrong-token" | "suspended" | "role" | "limit";
   reason: string;
+  /** Set for the kind `limit`. */
+  retryAfterSeconds?: number;
 }
 
 export interface Access {
@@ -89,7 +91,7 @@ export interface Access {
 export function authorize(
   auth: AuthHeaders,
   policy: GuardPolicy,
-  rule: Pick<AccessRule, "role" | "scope" | "needsDataRight" | "recorded">,
+  rule: AccessRule,
 ): Access {
   const foreign = foreignReason(auth, policy);
   if (foreign !== undefined) return { refusal: { kind: "foreign", reason: foreign } };
@@ -100,8 +102,13 @@ export function authorize(
   if (missing !== undefined) {
     return { principal, refusal: { kind: "role", reason: `Cannot handle the request: ${missing}` } };
   }
-  const reason = policy.limits?.admit(principal, { isRecorded: rule.recorded !== undefined });
-  return reason === undefined ? { principal } : { principal, refusal: { kind: "limit", reason } };
+  const excess = policy.limits?.admit(principal, rule);
+  return excess === undefined ? { principal } : { principal, refusal: { kind: "limit", ...excess } };
+}
+
+/** Returns the header that distinguishes a refusal for a rate from one for a quota, which has the same status. */
+export function retryHeader({ retryAfterSeconds }: AccessRefusal): Record<string, string> {
+  return retryAfterSeconds === undefined ? {} : { "retry-after": String(retryAfterSeconds) };
 }
 
 /** Returns why a client may not call a method with this rule, whatever the request is; undefined if it may. */

@@ -25,6 +25,7 @@ import {
   authorize,
   type GuardPolicy,
   holdCall,
+  retryHeader,
   withoutLogin,
 } from "./guard.ts";
 import {
@@ -178,7 +179,11 @@ async function answer(
   const { principal, refusal } = access;
   if (refusal !== undefined) {
     recordRefusal(options.audit, access, { host, call });
-    return refuse({ code: REFUSAL_CODES[refusal.kind], message: refusal.reason });
+    return refuse({
+      code: REFUSAL_CODES[refusal.kind],
+      message: refusal.reason,
+      headers: retryHeader(refusal),
+    });
   }
   options.accepted(principal?.name);
   if (handler === undefined) {
@@ -347,6 +352,7 @@ interface Refusal {
   message: string;
   /** HTTP status of the response. By default, it is derived from `code`. */
   status?: number;
+  headers?: Record<string, string>;
 }
 
 /** Sends an error in the client's protocol: as gRPC status to gRPC clients, as HTTP status to all others. */
@@ -355,7 +361,12 @@ function answerRefusal(request: Request, response: Response, error: Refusal): vo
   const answer = response as ServerResponse;
   if (/^application\/grpc/.test(type)) {
     const message = encodeGrpcMessage(error.message);
-    const status = { ...WHOLE_MESSAGE, "grpc-status": String(error.code), "grpc-message": message };
+    const status = {
+      ...WHOLE_MESSAGE,
+      ...error.headers,
+      "grpc-status": String(error.code),
+      "grpc-message": message,
+    };
     // gRPC clients receive the status in trailers. A Trailers-Only response is impossible here, because the headers do not end the
     // stream. gRPC-Web clients cannot read trailers, so they receive the status in the headers.
     const isTrailed = !/^application\/grpc-web/.test(type);
@@ -368,6 +379,7 @@ function answerRefusal(request: Request, response: Response, error: Refusal): vo
   const body = JSON.stringify({ code: codeName(code), message });
   const status = error.status ?? HTTP_STATUS[code] ?? 400;
   answer.writeHead(status, {
+    ...error.headers,
     "content-type": "application/json",
     "content-length": Buffer.byteLength(body),
     ...(code === Code.Unauthenticated && { "www-authenticate": "Bearer" }),

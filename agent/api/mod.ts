@@ -86,7 +86,7 @@ export interface ApiOptions {
   /** Handles the requests of the plain HTTP API. */
   calls: Calls;
   desired: DesiredState;
-  audit: Audit;
+  audit: AuditLog;
   ballast: Pick<Ballast, "makeSpace" | "requireSpace">;
   /**
    * Notifies listeners whenever the machine's addresses may have changed. `listen` returns a function that
@@ -134,7 +134,9 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
   const openCalls = new OpenCalls();
   stack.defer(tokens.listen(() => openCalls.check()));
   const hosts = openHosts(node, { addresses, stack });
-  const guard = guardPolicy(hosts, { tokens, token, sessions: logins?.sessions, openCalls });
+  const limits = new CallLimits(openCalls);
+  audit.onEntry = (entry) => limits.countEntry(entry);
+  const guard = guardPolicy(hosts, { tokens, token, sessions: logins?.sessions, openCalls, limits });
   const address = () => membership.self.address.host;
   const tls = await openCertificate(config, { key, address, addresses, stack, log });
   const shutdown = new AbortController();
@@ -236,11 +238,12 @@ async function openCertificate(
 
 function guardPolicy(
   hosts: AcceptedHosts,
-  { tokens, token, sessions, openCalls }: {
+  { tokens, token, sessions, openCalls, limits }: {
     tokens: ApiTokens;
     token: string | undefined;
     sessions: BrowserSessions | undefined;
     openCalls: OpenCalls;
+    limits: CallLimits;
   },
 ): GuardPolicy {
   const isLocal = token && localToken(token);
@@ -249,7 +252,7 @@ function guardPolicy(
       principalOf: (given: string) => isLocal(given) ?? tokens.principalOf(given),
       isQuarantined: tokens.isQuarantined,
       tokenOfSession: sessions?.tokenOf,
-      limits: new CallLimits(openCalls),
+      limits,
       openCalls,
     }),
     hosts,

@@ -19,6 +19,11 @@ export interface AccessRule {
   scope?: "request" | "any";
   /** Set if a client with a scope needs the right to its scope's secrets, backups and exports (`--data`). */
   needsDataRight?: true;
+  /**
+   * Set if the call gives access to the inside of the workload named in the field `id`. If that workload has
+   * host privileges, the call needs the role `admin`.
+   */
+  entersWorkload?: true;
 }
 
 /** Settings for recording the calls of a method in the audit log. */
@@ -57,11 +62,6 @@ export interface MethodRule<Response = Message> extends AccessRule {
    * disk, the node frees a little space for that write.
    */
   freesSpace?: true;
-  /**
-   * Set if the call gives access to the inside of the workload named in the field `id`. If that workload has
-   * host privileges, the call needs the role `admin`.
-   */
-  entersWorkload?: true;
   /**
    * For a streaming method, the alternative to suggest to a client that calls it with plain JSON, such as
    * `GET /logs?id=NAME`.

@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
-import { createClient } from "@connectrpc/connect";
+import { Code, type ConnectError, createClient } from "@connectrpc/connect";
 import { createGrpcTransport, Http2SessionManager } from "@connectrpc/connect-node";
 import { AuditService } from "../../proto/gen/hypercore/v1/audit_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { AUDIT_FILE } from "../../agent/api/audit/audit_log.ts";
+import { MAX_RECORDED_BURST } from "../../agent/api/call_limits.ts";
+import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
 import { local, workload } from "../../agent/cluster/core/testing.ts";
 import { until } from "../support/until.ts";
 import { startNodes, type TestNode } from "./nodes.ts";
@@ -72,6 +74,55 @@ Deno.test("each node records who did what, also through other nodes", async (t) 
     await http(n1, "/stop?id=web");
     assert.equal((await read({ node: "n2" })).at(-1), `n2|local|n1||ClusterService/Stop|${id}|ok`);
   });
+
+  const clientCalled = async (name: string) => {
+    const { token } = await createClient(TokenService, transport).create(
+      { name, role: "operate" },
+      { headers },
+    );
+    return { headers: { authorization: `Bearer ${token}` } };
+  };
+  const failedExec = (id: string, client: { headers: HeadersInit }): Promise<ConnectError> =>
+    createClient(WorkloadService, transport).execSync({ id, args: ["true"] }, client)
+      .then(() => assert.fail("the workload exists"), (error) => error);
+
+  await t.step("identical calls do not use up a token's limit, and are all counted", async () => {
+    const [client, length] = [await clientCalled("busy"), MAX_RECORDED_BURST + 50];
+    for (let i = 0; i < length; i++) assert.equal((await failedExec("none", client)).code, Code.NotFound);
+    const { entries } = await audits.read({ node: "n1" }, { headers });
+    const counts = entries.filter(({ who }) => who === "busy").map(({ count }) => count);
+    assert.equal(counts.reduce((sum, count) => sum + count), length);
+  });
+
+  await t.step(
+    "beyond the limit, each protocol says when to retry, and a stop is still accepted",
+    async () => {
+      const client = await clientCalled("flood");
+      const post = (path: string, init: RequestInit) =>
+        fetch(`http://127.0.0.1:${n1.running.httpAddress.port}${path}`, {
+          ...init,
+          headers: { ...client.headers, "content-type": "application/json" },
+        }).then(async (response) => (await response.body?.cancel(), response));
+      const calls = [
+        async (id: string) => (await failedExec(id, client)).metadata,
+        async (id: string) => (await post(`/files?id=${id}&path=/a`, {})).headers,
+        async (id: string) =>
+          (await post("/hypercore.v1.WorkloadService/ExecSync", {
+            method: "POST",
+            body: JSON.stringify({ id }),
+          })).headers,
+      ];
+      let count = 0;
+      for (const call of calls) {
+        let wait: string | null;
+        while ((wait = (await call(`none-${count++}`)).get("retry-after")) === null) {
+          assert(count < 2 * MAX_RECORDED_BURST, "no call is refused");
+        }
+        assert.match(wait, /^[1-9]\d*$/);
+      }
+      assert.equal((await post("/stop?id=none", { method: "POST" })).status, 400);
+    },
+  );
 
   for (const { dataDir } of [n1, n2]) {
     const text = await Deno.readTextFile(`${dataDir}/${AUDIT_FILE}`);

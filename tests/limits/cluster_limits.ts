@@ -128,8 +128,9 @@ export const TOKEN_LIMITS: Limit[] = [
   { what: "open calls on a node", value: calls.MAX_OPEN_CALLS },
   { what: "calls on a node in a burst", value: calls.MAX_CALL_BURST },
   { what: "calls on a node per second, after a burst", value: calls.MAX_CALL_RATE },
-  { what: "calls that the audit log records, in a burst", value: calls.MAX_RECORDED_BURST },
-  { what: "such calls per second, after a burst", value: calls.MAX_RECORDED_RATE },
+  { what: "entries in a node's audit log, in a burst", value: calls.MAX_RECORDED_BURST },
+  { what: "such entries that commands and file transfers cannot use", value: calls.RESERVED_FOR_CHANGES },
+  { what: "such entries per second, after a burst", value: calls.MAX_RECORDED_RATE },
 ];
 
 export const CLUSTER_LIMITS: Limit[] = [

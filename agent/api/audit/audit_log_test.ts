@@ -1,15 +1,17 @@
 import assert from "node:assert/strict";
 import { fairShare } from "../../../runtime/lib/fair_share.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
+import { seededRandom } from "../../../gossip/random.ts";
 import {
   AUDIT_FILE,
   AuditLog,
   type AuditLogOptions,
   MAX_QUEUED_AUDIT_BYTES,
   MAX_REFUSAL_KINDS,
-  REFUSAL_PERIOD_MS,
-  Refusals,
+  TALLY_FILE,
 } from "./audit_log.ts";
+import { REPEAT_PERIOD_MS, Repeats } from "./repeats.ts";
 import { MAX_AUDIT_TEXT } from "../../rpc/audit_entry.ts";
 
 const ALL = { sinceMs: 0, limit: 1_000_000 };
@@ -50,7 +52,7 @@ Deno.test("rule 8: a client with many calls displaces only its own audit entries
   const maxBytes = 20_000;
   await withLog(async (log, file) => {
     for (const who of ["ann", "bob"]) {
-      for (let i = 0; i < 10; i++) log.record({ ...CALL, who });
+      for (let i = 0; i < 10; i++) log.record({ ...CALL, who, object: `${i}` });
     }
     for (let round = 0; round < 20; round++) {
       for (let i = 0; i < 50; i++) log.record({ ...CALL, who: "eve", object: `${round}/${i}` });
@@ -69,8 +71,8 @@ Deno.test("refused calls displace no others, nor does a client those of another 
     log.record({ ...CALL, who: "eve", object: "own" });
     log.record({ ...CALL, who: "ann", via: "a-node", object: "forwarded" });
     for (let i = 0; i < 500; i++) {
-      log.record(DENIED);
-      log.record({ ...CALL, who: "eve", via: "a-node" });
+      log.record({ ...DENIED, object: `${i}` });
+      log.record({ ...CALL, who: "eve", via: "a-node", object: `${i}` });
     }
     const entries = await log.read(ALL);
     assert(entries.length < 500);
@@ -85,7 +87,7 @@ Deno.test("each trim is recorded, and the agent's log has every entry", async ()
   await withLog(async (log) => {
     log.record({ ...CALL, who: "ann" });
     for (let i = 0; i < 1_000; i++) {
-      log.record({ ...CALL, who: "eve" });
+      log.record({ ...CALL, who: "eve", object: `${i}` });
       if (i % 250 === 0) await log.read(ALL);
     }
     const entries = await log.read(ALL);
@@ -115,7 +117,7 @@ Deno.test("rule 8: audit entries that wait for the disk are bounded", async () =
     log.record({ ...CALL, who: "ann" });
     const object = "x".repeat(MAX_AUDIT_TEXT);
     for (let i = 0; i < 2 * MAX_QUEUED_AUDIT_BYTES / MAX_AUDIT_TEXT; i++) {
-      log.record({ ...CALL, who: "eve", object });
+      log.record({ ...CALL, who: "eve", object: `${i}${object}` });
     }
     const entries = await log.read(ALL);
     assert.equal(entries[0].who, "ann");
@@ -135,22 +137,63 @@ Deno.test("a truncated line of the audit log affects no other entry", async () =
   });
 });
 
-Deno.test("rule 8: refused calls are summarized once a minute, in a limited number of entries", () => {
-  const refusals = new Refusals();
-  assert.deepEqual(refusals.add(0, DENIED), DENIED);
-  for (let i = 0; i < 1_000; i++) assert.equal(refusals.add(i, DENIED), undefined);
-  assert.deepEqual(refusals.due(REFUSAL_PERIOD_MS - 1), []);
-  assert.deepEqual(refusals.due(REFUSAL_PERIOD_MS), [{ ...DENIED, count: 1_000 }]);
-  assert.deepEqual(refusals.due(2 * REFUSAL_PERIOD_MS), []);
-  assert.equal(refusals.isPending, false);
-  const recorded = Array.from({ length: 1_000 }, (_, i) => refusals.add(0, { ...DENIED, from: `h${i}` }));
-  assert.equal(recorded.filter(Boolean).length, MAX_REFUSAL_KINDS + 1);
+Deno.test("rule 8: refused calls are summarized once a period, in a limited number of entries", () => {
+  const refusals = new Repeats(MAX_REFUSAL_KINDS);
+  for (let i = 0; i <= 1_000; i++) assert.equal(refusals.add(i, DENIED).count, i);
+  assert.deepEqual(refusals.endPeriod(), [{ ...DENIED, atMs: 1_000, count: 1_000 }]);
+  assert.deepEqual(refusals.endPeriod(), []);
+  assert.equal(refusals.isEmpty, true);
+  const tallies = Array.from(
+    { length: 1_000 },
+    (_, i) => refusals.add(0, { ...DENIED, from: `h${i}` }).count,
+  );
+  assert.equal(tallies.filter((count) => count === 0).length, MAX_REFUSAL_KINDS + 1);
   for (const other of [{ ...DENIED, who: "ann" }, { ...DENIED, object: "web" }]) {
-    assert.deepEqual(refusals.add(0, other), other);
+    assert.deepEqual(refusals.add(0, other), { ...other, atMs: 0, count: 0 });
   }
-  assert.deepEqual(refusals.due(0, { isFinal: true }), [
-    { ...DENIED, from: "others", call: "others", count: 999 - MAX_REFUSAL_KINDS },
+  assert.deepEqual(refusals.endPeriod(), [
+    { ...DENIED, atMs: 0, from: "others", call: "others", count: 999 - MAX_REFUSAL_KINDS },
   ]);
+});
+
+Deno.test("identical calls share one entry a minute, and only entries are announced", async () => {
+  using time = new FakeTime();
+  await withLog(async (log, file) => {
+    let announced = 0;
+    log.onEntry = () => announced++;
+    for (let minute = 0; minute < 3; minute++) {
+      for (let i = 0; i < 100; i++) log.record({ ...CALL, who: "ann" });
+      await time.tick(REPEAT_PERIOD_MS);
+    }
+    assert.deepEqual((await log.read(ALL)).map(({ count = 1 }) => count), [1, 99, 100, 100]);
+    assert.deepEqual([announced, Deno.readTextFileSync(file).trim().split("\n").length], [4, 4]);
+  }, { nowMs: () => Date.now() });
+});
+
+Deno.test("the entries count every call, also after a crash", async () => {
+  using time = new FakeTime();
+  const random = seededRandom(1);
+  const totalOf = async (log: AuditLog) =>
+    (await log.read(ALL)).reduce((sum, { count = 1 }) => sum + count, 0);
+  await withLog(async (log, file) => {
+    for (let calls = 0, round = 0; round < 20; round++) {
+      for (let left = random.int(30); left > 0; left--, calls++) {
+        log.record({ ...CALL, who: "ann", object: `${random.int(4)}` });
+      }
+      await time.tick(random.int(REPEAT_PERIOD_MS));
+      assert.equal(await totalOf(log), calls);
+      // A crash leaves the files as they are now.
+      const [from, to] = [file.slice(0, -AUDIT_FILE.length), `${file}.${round}/`];
+      Deno.mkdirSync(to);
+      for (const { name } of Deno.readDirSync(from)) {
+        if ([AUDIT_FILE, TALLY_FILE].includes(name)) Deno.copyFileSync(from + name, to + name);
+      }
+      for (const start of ["first", "second"]) {
+        await using next = await AuditLog.open(to, { log: silentLog });
+        assert.equal(await totalOf(next), calls, `${start} start after round ${round}`);
+      }
+    }
+  });
 });
 
 Deno.test("unused shares go to the parties that need more", () => {
@@ -161,12 +204,4 @@ Deno.test("unused shares go to the parties that need more", () => {
   assert.deepEqual([counts.a!.length, counts.b!.length, counts.c!.length], [2, 14, 14]);
   assert.equal(counts.b!.at(-1)!.text.trim(), "b49");
   assert.deepEqual(fairShare(lines("a", 3), 30).removed, []);
-});
-
-Deno.test("refused calls are reported within a minute after the clock was set back", () => {
-  const refusals = new Refusals();
-  const laterMs = 1_000 * REFUSAL_PERIOD_MS;
-  refusals.add(laterMs, DENIED);
-  refusals.add(laterMs, DENIED);
-  assert.deepEqual(refusals.due(REFUSAL_PERIOD_MS), [DENIED]);
 });

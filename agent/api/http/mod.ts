@@ -29,7 +29,7 @@ import { limitRequest, type Scope } from "../../rpc/scope.ts";
 import { checkHostRole } from "../../spec/host/host_privileges.ts";
 import { checkSpawn } from "../../apps/validation/token_mounts.ts";
 import { MAX_UNRECORDED_MS, recordRefusal } from "../audit/record_calls.ts";
-import { ACCESS_LOST, authorize, type GuardPolicy, holdCall } from "../guard.ts";
+import { ACCESS_LOST, authorize, type GuardPolicy, holdCall, retryHeader } from "../guard.ts";
 import { unprivilegedWorkload } from "../interceptors.ts";
 import { visibleTo } from "../read_role.ts";
 import { requestFromJson } from "../request_json.ts";
@@ -202,7 +202,12 @@ const ROUTES: Readonly<Record<string, Route>> = {
     summary: "Read or replace one file of a workload",
     group: "Workloads",
     methods: ["GET", "PUT"],
-    access: { role: "operate", scope: "request", recorded: { fields: ["id", "path"], isSlow: true } },
+    access: {
+      role: "operate",
+      scope: "request",
+      entersWorkload: true,
+      recorded: { fields: ["id", "path"], isSlow: true },
+    },
     query: [ID, PATH],
     response: "file",
     handle: transferFile,
@@ -278,7 +283,9 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
     if (refusal?.kind === "no-token" || refusal?.kind === "wrong-token") {
       return c.json({ error: refusal.reason }, 401, { "www-authenticate": "Bearer" });
     }
-    if (refusal !== undefined) return c.json({ error: refusal.reason }, refusal.kind === "limit" ? 429 : 403);
+    if (refusal !== undefined) {
+      return c.json({ error: refusal.reason }, refusal.kind === "limit" ? 429 : 403, retryHeader(refusal));
+    }
     if (principal !== undefined) c.env.accepted(principal.name);
     c.set("client", principal);
     c.set("scope", tokenScope(principal, view, rule));

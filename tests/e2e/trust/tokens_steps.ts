@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { MAX_RECORDED_BURST } from "../../../agent/api/call_limits.ts";
+import { MAX_RECORDED_BURST, RESERVED_FOR_CHANGES } from "../../../agent/api/call_limits.ts";
 import type { LiveAgent, Outcome } from "../support/live_agent.ts";
 import { clientWith, IMAGE, type Steps } from "./trust_cluster.ts";
 
@@ -80,11 +80,11 @@ export const steps: Steps = async (test, trust) => {
     const statuses: string[] = [];
     while (!statuses.includes("429")) {
       assert(statuses.length < 2 * MAX_RECORDED_BURST, "no call is refused");
-      statuses.push(...await flood(n1, { ...operator, path: "/stop?id=none-" }));
+      statuses.push(...await flood(n1, { ...operator, path: `/files?id=none&path=/${statuses.length}-` }));
     }
-    assert(statuses.indexOf("429") >= MAX_RECORDED_BURST - 1);
+    assert(statuses.indexOf("429") >= MAX_RECORDED_BURST - RESERVED_FOR_CHANGES - 2);
     const entries = await entriesOf("flood-operate");
-    assert(entries.includes("WorkloadService/Exec ok") && entries.includes("/stop rate_limited"));
+    assert(entries.includes("WorkloadService/Exec ok") && entries.includes("/files rate_limited"));
     assert.equal((await operator.cli(n1, "list")).code, 0);
     await n1.ok("exec", neighbor, "true");
     const line = `info +audit who=flood-operate \\S+ call=WorkloadService/Exec object=${neighbor} result=ok`;

@@ -1,5 +1,5 @@
 /** Judges what a node has kept after all retention periods. Whatever grows must be listed here, with the limit that ends its growth. */
-import { AUDIT_FILE, MAX_AUDIT_BYTES } from "../../../agent/api/audit/audit_log.ts";
+import { AUDIT_FILE, MAX_AUDIT_BYTES, TALLY_FILE } from "../../../agent/api/audit/audit_log.ts";
 import { MAX_EVENT_FILE_BYTES } from "../../../agent/operations/history/core/limits.ts";
 import { MAX_LOG_BYTES } from "../../../runtime/containerd/private_containerd.ts";
 import { sum } from "../../faults/soak/sample.ts";
@@ -27,6 +27,8 @@ const LIMITED_OWNERS: Sizes = {
 /** Paths that are limited by size, with the most that they may hold after the run, bytes. */
 const LIMITED_PATHS: Sizes = {
   [AUDIT_FILE]: MAX_AUDIT_BYTES,
+  // It is deleted every minute.
+  [TALLY_FILE]: MIB,
   "history": MAX_EVENT_FILE_BYTES,
   "containerd/containerd.log": MAX_LOG_BYTES,
   // It is compacted whenever it has doubled, and grown by a MiB.
