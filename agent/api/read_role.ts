@@ -1,6 +1,6 @@
 /**
- * Hides from the role `read` what the role `operate` may see: the values of labels, and the output of health
- * checks. Both can contain passwords. Responses are redacted as a whole when they leave the API, because many
+ * Hides from the role `read` what the role `operate` may see: the values of labels, the output of health
+ * checks, and commands that could not be started. All can contain passwords. Responses are redacted as a whole when they leave the API, because many
  * messages quote a failed health check, also stored messages and those of other nodes.
  *
  * The role `operate` does not see the values of labels of a workload that only administrators may enter.
@@ -17,7 +17,7 @@ import {
 import { InspectResponseSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { CLIENT, type Principal } from "../rpc/principal.ts";
 import { needsAdmin } from "../spec/host/host_privileges.ts";
-import { REDACTED, withoutCheckOutput } from "../spec/redaction.ts";
+import { REDACTED, redactMessage } from "../spec/redaction.ts";
 
 /** Returns an interceptor that applies {@linkcode visibleTo} to every response. */
 export function redactForReaders(): Interceptor {
@@ -88,5 +88,5 @@ function redact(reflected: ReflectMessage): void {
 
 function redactedValue(value: unknown): unknown {
   if (isReflectMessage(value)) redact(value);
-  return typeof value === "string" ? withoutCheckOutput(value) : value;
+  return typeof value === "string" ? redactMessage(value) : value;
 }

@@ -59,11 +59,22 @@ export function requestFailure(path: string, reason: string): string {
 }
 
 /**
- * Removes the output and the query string of a failed health check from a text, because both can contain secrets. Nodes of
- * 0.5.0 write the two forms above too, so a new form needs a further pattern.
+ * What messages quote of a program's output or arguments, each with its replacement. A message may have been cut
+ * anywhere. Older nodes write these forms too, so a new form needs a further pattern.
  */
-export function withoutCheckOutput(text: string): string {
-  return text.replace(/(exit code \d+): .*/s, "$1").replace(/(GET [^\s?]*)\?\S*?(:? |$)/g, "$1$2");
+const QUOTES: readonly [RegExp, string][] = [
+  [/((?:exit|exited with) code \d+): .*/s, "$1"], // commandFailure, and the owner's commands for ingress and DNS
+  [/(GET [^\s?]*)\?\S*?(:? |$)/g, "$1$2"], // requestFailure
+  [/(\bexec ")(?:.*(" in "[\w-]+": )|.*)/s, `$1${REDACTED}$2`], // ExecStartError
+  [/(exec: "|executable file `|the path `|finding executable ").*/s, `$1${REDACTED}`], // runc, crun and runsc
+];
+
+/**
+ * Removes from a message the output of a failed command, the query string of a health check, and a command that
+ * could not be started, because all can contain secrets.
+ */
+export function redactMessage(text: string): string {
+  return QUOTES.reduce((rest, [pattern, replacement]) => rest.replace(pattern, replacement), text);
 }
 
 function redactRouting(routing: HttpRouting): HttpRouting {

@@ -9,7 +9,7 @@ import { Notifier } from "./notifier.ts";
 import { Receiver } from "./testing.ts";
 import { type Finding, identityOf } from "../check/core/finding.ts";
 import type { Assessment } from "../check/list/finding_list.ts";
-import { MAX_ALERT_LINES, MAX_TEXT_LENGTH, payloadOf, post } from "./webhook.ts";
+import { MAX_ALERT_LINES, MAX_TEXT_LENGTH, type Payload, payloadOf, post } from "./webhook.ts";
 
 const answers = {
   running: { state: "down", text: "shop/db is down." },
@@ -17,6 +17,10 @@ const answers = {
   backup: { state: "current", text: "The last backup is 9 minutes old." },
 } as const;
 const origin = { cluster: "example.com", node: "n1", headcount: { alive: 3, known: 3 }, answers };
+
+function alertLines(text: string): string[] {
+  return text.split("\n\n")[1].split("\n").slice(0, -1);
+}
 
 /** Returns an assessment in which the application shop has a status of findings, or is "well" or "undecided". */
 function assessmentOf(status: string): Assessment {
@@ -45,7 +49,7 @@ Deno.test("only lasting changes are reported, until the receiver accepts them", 
       nowMs += 30_000;
       await notifier.look();
     }
-    return receiver.messages.splice(0).map(({ text }) => text.split("\n\n")[1]);
+    return receiver.messages.splice(0).flatMap(({ text }) => alertLines(text));
   };
   assert.deepEqual(await pass("critical", "well", "critical", "well"), []);
   assert.deepEqual(await pass("warning", "warning", "warning"), [
@@ -76,6 +80,7 @@ Deno.test("a message begins with the three answers, and lists effects below thei
   ], origin);
   assert.deepEqual(text.split("\n"), [
     "Hypercore example.com",
+    "```",
     "shop/db is down.",
     "No data was lost.",
     "The last backup is 9 minutes old.",
@@ -83,6 +88,7 @@ Deno.test("a message begins with the three answers, and lists effects below thei
     "CRITICAL: node n2 is down. Fix: start n2",
     "  - application shop is down",
     "CRITICAL: application blog is down. Fix: read its log",
+    "```",
   ]);
 });
 
@@ -93,8 +99,42 @@ Deno.test("the text of a message is bounded and has no markup", () => {
     (_, at) => ({ ...alert, gist: `${at}`, text: `${at}<b>` }),
   );
   const { text, alerts } = payloadOf(many, origin);
-  assert.match(text, /&lt;b&gt;\nand 2 more$/);
+  assert.match(text, /&lt;b&gt;\nand 2 more\n```$/);
   assert.equal(alerts.length, MAX_ALERT_LINES + 2);
+});
+
+/** Returns the message in which a text appears wherever an alert can quote a workload. */
+function quoting(text: string, state: Alert["state"] = "firing"): Payload {
+  const problem = { subject: "shop", aspect: "web", text, gist: text, remedy: text };
+  const running = { ...answers.running, text };
+  return payloadOf([{ ...create(TroubleSchema, problem), state }], {
+    ...origin,
+    answers: { ...answers, running },
+  });
+}
+
+Deno.test("no field of a message has a check's output or a workload's command", () => {
+  const texts = [
+    "it is unhealthy: exit code 1: hunter2",
+    'Cannot exec "app -p hunter2" in "0a1b": executable file not found',
+  ];
+  for (const text of texts) {
+    for (const state of ["firing", "resolved"] as const) {
+      const sent = JSON.stringify(quoting(text, state));
+      assert.match(sent, /exit code 1|executable file not found/);
+      assert.doesNotMatch(sent, /hunter2/);
+    }
+  }
+});
+
+Deno.test("a tenant's text mentions nobody, and stays on its line in the code block", () => {
+  const given = "@everyone @\u200bhere <@1> <users/all> ```\n# *a* shop_data app@sha256:0";
+  const { text, alerts } = quoting(given);
+  assert.equal(text.split("\n").length, quoting("plain").text.split("\n").length);
+  assert.match(text, /^Hypercore example\.com\n```\n[^`]*\n```$/);
+  assert.doesNotMatch(text, /@(?!sha256:)|</);
+  assert.match(text, /\*a\* shop_data app@sha256:0/);
+  assert.equal(alerts[0].text, given);
 });
 
 Deno.test("a long message loses its remedies before its alerts, and always fits", () => {
@@ -104,7 +144,7 @@ Deno.test("a long message loses its remedies before its alerts, and always fits"
       state: "firing",
     }));
   const { text } = payloadOf(alerts(6, "down ".repeat(40)), origin);
-  assert.match(text, /app5[^]*run "hypercore check"\.$/);
+  assert.match(text, /app5[^]*run "hypercore check"\.\n```$/);
   assert.doesNotMatch(text, /mend/);
   for (const long of ["x", "&", "a<", "\u{1F4A5}"].map((each) => each.repeat(3_000))) {
     const running = { ...answers.running, text: long };
@@ -186,7 +226,7 @@ Deno.test("one cause is one line, and those that it hits later make few messages
       if (each.state === "firing") reported.set(identityOf(each), each);
       else reported.delete(identityOf(each));
     }
-    return due.length === 0 ? [] : payloadOf(due, origin).text.split("\n\n")[1].split("\n");
+    return due.length === 0 ? [] : alertLines(payloadOf(due, origin).text);
   };
   const all = (names: string) => Array.from(names, (name) => late(name));
   assert.deepEqual(pass(all("abcd")), [

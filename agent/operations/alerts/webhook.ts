@@ -4,6 +4,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { groupSimilar, someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { type Headcount, isMajority } from "../../cluster/core/rank.ts";
+import { redactMessage } from "../../spec/redaction.ts";
 import { type Alert, causeOf } from "./alert_plan.ts";
 import type { Answers } from "../check/core/answers.ts";
 import { FAILURES } from "../check/core/causes.ts";
@@ -51,7 +52,13 @@ export interface Origin extends Pick<Payload, "cluster" | "node"> {
 }
 
 /** Returns the webhook message for a list of alerts. Returns a test message if the list is empty. */
-export function payloadOf(alerts: readonly Alert[], { cluster, node, headcount, answers }: Origin): Payload {
+export function payloadOf(given: readonly Alert[], { cluster, node, headcount, answers }: Origin): Payload {
+  const alerts = given.map(({ text, gist, remedy, ...alert }) => ({
+    ...alert,
+    text: redactMessage(text),
+    gist: redactMessage(gist),
+    remedy: redactMessage(remedy),
+  }));
   const hasMajority = isMajority(headcount);
   const doubt = hasMajority
     ? ""
@@ -67,7 +74,10 @@ export function payloadOf(alerts: readonly Alert[], { cluster, node, headcount, 
     answers.data.text,
     answers.backup.text,
   ];
-  const text = textOf(summary.map((line) => escaped(line, PART_LENGTH)), withEffectsBelow(groups));
+  const text = textOf(
+    summary.map((line) => escaped(redactMessage(line), PART_LENGTH)),
+    withEffectsBelow(groups),
+  );
   const sent = alerts.map(({ state, topic, subject, aspect, status, text, remedy, cause }) => ({
     state,
     topic,
@@ -108,19 +118,17 @@ function withEffectsBelow(groups: readonly (readonly Alert[])[]): Line[] {
 }
 
 /** Returns a message's text. If the text would be too long, omits the remedies first, and then the last lines. */
-function textOf(summary: readonly string[], lines: readonly Line[]): string {
-  if (lines.length === 0) {
-    return [...summary, "", "Failures and recoveries will be reported here."].join("\n");
-  }
+function textOf([title, ...summary]: readonly string[], lines: readonly Line[]): string {
+  // Slack, Google Chat and Discord format nothing in a code block, so names and commands stay as they are.
+  const message = (body: readonly string[]) => [title, "```", ...summary, "", ...body, "```"].join("\n");
+  if (lines.length === 0) return message(["Failures and recoveries will be reported here."]);
   const render = (count: number, { hasRemedies }: { hasRemedies: boolean }) => {
     const omitted = lines.slice(count).flatMap(({ like }) => like).length;
-    return [
-      ...summary,
-      "",
+    return message([
       ...lines.slice(0, count).map((line) => escaped(lineOf(line, { hasRemedies }), LINE_LENGTH)),
       ...omitted > 0 ? [`and ${omitted} more`] : [],
       ...hasRemedies ? [] : ['For details and remedies, run "hypercore check".'],
-    ].join("\n");
+    ]);
   };
   let text = render(MAX_ALERT_LINES, { hasRemedies: true });
   for (let count = MAX_ALERT_LINES; text.length > MAX_TEXT_LENGTH && count > 0; count--) {
@@ -130,11 +138,16 @@ function textOf(summary: readonly string[], lines: readonly Line[]): string {
 }
 
 /**
- * Escapes a line, so that the output of a health check cannot become Slack markup, such as a mention. Then cuts
- * the line to `length` characters.
+ * Escapes a line, so that a tenant's text cannot leave its line or the code block, or mention anybody. Then cuts
+ * the line to `length` characters. Slack and Google Chat mention with `<…>`. Discord also does with `@everyone`,
+ * and documents no way to prevent that for messages in Slack's form, so `@` is kept only in image digests.
  */
 function escaped(line: string, length: number): string {
-  return line.replaceAll("&", "&amp;").replaceAll("<", "&lt;").replaceAll(">", "&gt;")
+  return line.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, " ").replaceAll("`", "'").replace(
+    /@(?!sha256:)/g,
+    "\uFF20",
+  )
+    .replaceAll("&", "&amp;").replaceAll("<", "&lt;").replaceAll(">", "&gt;")
     .slice(0, length).replace(/&[a-z]*$/, "").toWellFormed();
 }
 

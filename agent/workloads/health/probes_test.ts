@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import type { ContainerEngine, ExecOptions, ProcessSession } from "../../../runtime/engine.ts";
-import { withoutCheckOutput } from "../../spec/redaction.ts";
+import { redactMessage } from "../../spec/redaction.ts";
 import { CheckShell, CommandProbe, httpCheck, MAX_CHECK_OUTPUT } from "./probes.ts";
 
 /** Runs exec processes on this machine. */
@@ -99,12 +99,12 @@ Deno.test("a GET request passes with a status from 200 to 399", async () => {
   assert.equal(outcome, "failed");
   assert.match(reason, /refused/i);
   const [, withQuery] = await check("/200?key=hunter2");
-  assert.deepEqual([withQuery.includes("hunter2"), withoutCheckOutput(withQuery)], [true, reason]);
+  assert.deepEqual([withQuery.includes("hunter2"), redactMessage(withQuery)], [true, reason]);
 });
 
 Deno.test("the output of a failed command can be removed from a text that quotes the reason", async () => {
   await using probe = new CommandProbe({ engine, id: "web", args: ["sh", "-c", "echo hunter2; exit 3"] });
   const { reason } = await probe.run(new AbortController().signal, () => {});
   assert.match(reason, /hunter2/);
-  assert.doesNotMatch(withoutCheckOutput(`it is unhealthy: ${reason}`), /hunter2/);
+  assert.doesNotMatch(redactMessage(`it is unhealthy: ${reason}`), /hunter2/);
 });

@@ -2,7 +2,7 @@ import type { AppRollout } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { StoredIncident } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import type { FailoverBlocker } from "../../../spec/failover.ts";
-import { withoutCheckOutput } from "../../../spec/redaction.ts";
+import { redactMessage } from "../../../spec/redaction.ts";
 import { MAX_HISTORY_TEXT_LENGTH } from "./limits.ts";
 
 /** A snapshot of an application or a standalone workload, as one node sees it. */
@@ -187,5 +187,5 @@ export function isHarmless({ kind, service, endedAtMs, outageMs }: StoredInciden
  * which can contain secrets.
  */
 export function withoutSecrets(text: string): string {
-  return withoutCheckOutput(text).slice(0, MAX_HISTORY_TEXT_LENGTH);
+  return redactMessage(text).slice(0, MAX_HISTORY_TEXT_LENGTH);
 }
