@@ -16,7 +16,7 @@ import type { Log } from "../../runtime/lib/log.ts";
 import type { DesiredState } from "../apps/desired_state.ts";
 import type { Calls } from "../calls/mod.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";
-import { eventMetrics } from "../rpc/metrics.ts";
+import { eventMetrics, type MetricsPart } from "../rpc/metrics.ts";
 import type { SchedulingSubsystem } from "../scheduling/mod.ts";
 import type { NodeContext } from "../subsystem.ts";
 import { AuditLog } from "./audit/audit_log.ts";
@@ -95,7 +95,7 @@ export interface ApiOptions {
   addresses: { changes: Changes };
   /** Readiness check. Throws an Error with the reason if this node cannot accept workloads. */
   ready: () => Promise<void>;
-  metrics: { text(): Promise<{ contentType: string; body: string }> };
+  metrics: { text(part: MetricsPart): Promise<{ contentType: string; body: string }> };
 }
 
 /** The open ports of the API. Disposing of this object cancels all calls. */
@@ -173,7 +173,7 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
     log,
     version,
     services: apis.map(({ service }) => service),
-    metrics: () => metrics.text(),
+    metrics: (part) => metrics.text(part),
     ready,
     count: (code) => counters.http.inc({ code }),
   });

@@ -1,7 +1,7 @@
 import { Counter, Gauge, Registry } from "prom-client";
 import { EventLoopLag } from "../../runtime/deno/event_loop_lag.ts";
 import type { Proxy, ProxyStats } from "../proxy/mod.ts";
-import { polledMetrics } from "../rpc/metrics.ts";
+import { type MetricsPart, NAME_LABELS, polledMetrics } from "../rpc/metrics.ts";
 import type { Feature } from "../rpc/mod.ts";
 
 const LAG_QUANTILES = [0.5, 0.99, 1];
@@ -53,12 +53,16 @@ export class AgentMetrics implements Disposable {
     addRequestMetrics(this.registry, proxy);
   }
 
-  /** Returns all metrics in Prometheus text format. */
-  async text(): Promise<{ contentType: string; body: string }> {
+  /** Returns metrics in Prometheus text format. */
+  async text(part: MetricsPart): Promise<{ contentType: string; body: string }> {
+    const wanted = this.registry.getMetricsAsArray().filter((metric) => {
+      const { labelNames = [] } = metric as { labelNames?: string[] };
+      return part !== (NAME_LABELS.some((label) => labelNames.includes(label)) ? "unnamed" : "named");
+    });
     const parts = await Promise.all([
-      this.registry.metrics(),
-      this.#proxy.stats().then(proxyText),
-      ...this.#features().map((feature) => feature.metricsText?.() ?? ""),
+      ...wanted.map(async ({ name }) => `${await this.registry.getSingleMetricAsString(name)}\n`),
+      part === "named" ? "" : this.#proxy.stats().then(proxyText),
+      ...part === "unnamed" ? [] : this.#features().map((feature) => feature.metricsText?.() ?? ""),
     ]);
     return { contentType: this.registry.contentType, body: parts.join("") };
   }

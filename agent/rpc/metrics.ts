@@ -1,6 +1,13 @@
 import { Counter, Gauge, Histogram, type Registry } from "prom-client";
 import type { MetricsRegistry } from "../../gossip/metrics.ts";
 
+/** The labels that name something of a tenant. Only a token that may see the name gets a series with such a label. */
+export const NAME_LABELS = ["application", "workload", "volume", "domain"] as const;
+export type NameLabel = typeof NAME_LABELS[number];
+
+/** Selects the series with one of the {@linkcode NAME_LABELS}, those without, or both. */
+export type MetricsPart = "named" | "unnamed" | "all";
+
 interface PolledMetrics extends MetricsRegistry {
   /** Registers a gauge with one label. `read` returns a number for each value of the label. */
   gaugeBy(label: string, name: string, help: string, read: () => [string, number][]): void;

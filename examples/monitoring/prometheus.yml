@@ -1,7 +1,8 @@
 # Scrapes three nodes from another machine. docs/guides/monitoring.md explains the steps:
 #
 # 1. Start each agent with `--http-bind-addr 0.0.0.0:8001`.
-# 2. Save a token with the role `read` as hypercore.token, beside this file.
+# 2. Save a token with the role `read` as hypercore.token, beside this file. It is needed on loopback too,
+#    for the series that name services, volumes and domains.
 # 3. Copy api-ca.pem from the data directory of any one node, beside this file.
 # 4. List the names or addresses of your nodes in `targets`.
 global:

@@ -114,6 +114,23 @@ Deno.test("the limits of a token hold for its whole scope, on every node", async
     },
   );
 
+  await t.step("the metrics name only what a client may see", async () => {
+    const other = clientOf(n1, ClusterService).spawn({ ...WEB, name: "other", node: "n1" }, as(ROOT));
+    await Promise.all([spawn("acme-m", n1, { node: "n1" }), other]);
+    const seriesFor = async (init?: RequestInit) => {
+      const response = await fetch(`http://127.0.0.1:${n1.running.httpAddress.port}/metrics`, init);
+      return (await response.text()).split("\n").filter((line) => /^\w/.test(line));
+    };
+    const [all, own, open] = await Promise.all([as(ROOT), as(acme), undefined].map(seriesFor));
+    assert.match(all.join(), /application="other"/);
+    assert.match(own.join(), /application="acme-m"/);
+    assert.deepEqual(own.filter((line) => !line.includes('application="acme-')), []);
+    assert.match(open.join(), /hypercore_serf_queue_depth.*hypercore_proxy_requests_total/);
+    assert.doesNotMatch(open.join(), /acme|"other"/);
+    await cli("remove acme-m other");
+    await awaitUse(0);
+  });
+
   await t.step("updates through different nodes together exceed the limit by one replica", async () => {
     await Promise.all([deploy("acme-x", {}), deploy("acme-y", {})]);
     const count = () =>

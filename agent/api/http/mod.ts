@@ -24,6 +24,7 @@ import type { SingleFiles } from "../../calls/single_files.ts";
 import { SPAWN_FIELDS } from "../../calls/spawn_scope.ts";
 import type { AccessRule } from "../../rpc/access.ts";
 import { type Audit, STARTED } from "../../rpc/audit_entry.ts";
+import type { MetricsPart } from "../../rpc/metrics.ts";
 import { hasRole, type Principal } from "../../rpc/principal.ts";
 import { limitRequest, type Scope } from "../../rpc/scope.ts";
 import { checkHostRole } from "../../spec/host/host_privileges.ts";
@@ -38,6 +39,7 @@ import { DASHBOARD_ACCESS, dashboardHeaders, dashboardRoutes, type Logins, login
 import { download, upload, withStatus } from "./files.ts";
 import { HttpError } from "./http_error.ts";
 import { NUMBER_FIELDS, openApiDocument, type Operation, type QueryParameter } from "./openapi.ts";
+import { ownMetrics } from "./own_metrics.ts";
 import { withListing } from "../../spec/labels.ts";
 
 /** Maximum size of a request body, in bytes. A larger body is rejected with 413. */
@@ -60,7 +62,7 @@ export interface HttpAppOptions {
   /** Called with the HTTP status of each response. */
   count: (status: number) => void;
   /** Returns the Prometheus metrics. */
-  metrics: () => Promise<{ contentType: string; body: string }>;
+  metrics: (part: MetricsPart) => Promise<{ contentType: string; body: string }>;
 }
 
 /** Context that the server attaches to each request (Hono bindings). */
@@ -230,14 +232,17 @@ const ROUTES: Readonly<Record<string, Route>> = {
       ready().then(() => c.text("ready\n"), (error) => c.text(`not ready: ${reasonOf(error)}\n`, 503)),
   },
   "/metrics": {
-    summary: "Read the Prometheus metrics; clients on loopback need no token",
+    summary: "Read the Prometheus metrics; on loopback, the series without names need no token",
     group: "Cluster",
     methods: ["GET"],
-    access: { role: "read" },
+    access: { role: "read", scope: "any" },
     response: "text/plain",
-    async handle(c, { metrics }) {
-      const { contentType, body } = await metrics();
-      return c.body(body, 200, { "content-type": contentType });
+    async handle(c, { metrics, api }) {
+      const { client, scope } = c.var;
+      const { contentType, body } = await metrics(client === undefined ? "unnamed" : scope ? "named" : "all");
+      return c.body(scope ? ownMetrics(body, { scope, listed: api.list() }) : body, 200, {
+        "content-type": contentType,
+      });
     },
   },
   "/openapi.json": {
@@ -271,8 +276,9 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
     const { path } = c.req;
     const { host } = c.env;
     const rule = HTTP_ACCESS[path] as AccessRule | undefined;
-    const isLocalScrape = path === "/metrics" && isLoopback(host);
     const auth = dashboardHeaders(c, logins);
+    const lacksToken = guard.principalOf !== undefined && !auth.authorization;
+    const isLocalScrape = path === "/metrics" && isLoopback(host) && lacksToken;
     const access = authorize(
       auth,
       guard,

@@ -255,18 +255,22 @@ Deno.test("the OpenAPI document has unique operation ids, and the protos' commen
   );
 });
 
-Deno.test("a token with a scope cannot read the metrics, which name all applications", async () => {
-  const statusOf = async (scope: string | undefined) => {
+Deno.test("only a client on loopback reads metrics without a token, and gets no series with names", async () => {
+  const scrape = async (host: string, headers: Record<string, string> = {}) => {
     const app = httpApp(fake<HttpAppOptions>({
-      guard: { hosts: new Set(), principalOf: () => ({ name: "ann", role: "read", scope }) },
+      guard: { hosts: new Set(), principalOf: localToken("token") },
       audit: NO_AUDIT,
       log: silentLog,
-      metrics: () => Promise.resolve({ contentType: "text/plain", body: "" }),
+      metrics: (part) => Promise.resolve({ contentType: "text/plain", body: part }),
       count() {},
     }));
-    const client = { host: "192.0.2.1", signal: new AbortController().signal, accepted() {} };
-    const headers = { host: "localhost", authorization: "Bearer token" };
-    return (await app.request("http://localhost/metrics", { headers }, client)).status;
+    const client = { host, signal: new AbortController().signal, accepted() {} };
+    const response = await app.request("http://localhost/metrics", {
+      headers: { host: "localhost", ...headers },
+    }, client);
+    return response.ok ? await response.text() : response.status;
   };
-  assert.deepEqual([await statusOf(undefined), await statusOf("shop")], [200, 403]);
+  assert.deepEqual([await scrape("127.0.0.1"), await scrape("192.0.2.1")], ["unnamed", 401]);
+  assert.equal(await scrape("127.0.0.1", { authorization: "Bearer token" }), "all");
+  assert.equal(await scrape("127.0.0.1", { authorization: "Bearer wrong" }), 401);
 });

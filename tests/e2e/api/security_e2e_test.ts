@@ -25,7 +25,7 @@ Deno.test("values of environment variables are never shown", async () => {
     "List": JSON.stringify(await api.call("List", {})),
     "Inspect": await agent.curl(...bearer, ...body, `${API}/hypercore.v1.WorkloadService/Inspect`),
     "/list": await agent.curl(...bearer, `${HTTP}/list`),
-    "/metrics": await agent.curl(`${HTTP}/metrics`),
+    "/metrics": await agent.curl(...bearer, `${HTTP}/metrics`),
     "hypercore list": await agent.ok("list", "--json"),
     "hypercore list as a table": await agent.ok("list"),
     "hypercore inspect": await agent.ok("inspect", id, "--json"),

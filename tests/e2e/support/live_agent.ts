@@ -401,7 +401,8 @@ export class LiveAgent implements AsyncDisposable {
 
   /** Returns the agent's metrics in the text format of Prometheus. */
   async metrics(): Promise<string> {
-    return (await this.request({ port: HTTP_PORT, path: "/metrics" })).text;
+    const headers = { authorization: `Bearer ${this.token}` };
+    return (await this.request({ port: HTTP_PORT, path: "/metrics", headers })).text;
   }
 
   /** Calls a unary method of the API, `package.Service/Method`, with JSON and the node's token. */
