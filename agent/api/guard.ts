@@ -119,6 +119,9 @@ export function missingRight(
   const { name, role, scope } = principal;
   if (rule.role === "none") return undefined;
   if (!hasRole(principal, rule.role)) {
+    if (principal.isSuspended) {
+      return `the scope "${scope}" is suspended, so "${name}" can only read; ask an administrator`;
+    }
     return `it needs the role "${rule.role}", and "${name}" has the role "${role}"`;
   }
   if (scope === undefined) return undefined;
@@ -129,7 +132,8 @@ export function missingRight(
 }
 
 /** Error message for a call that is aborted because the client's token or login is no longer valid. */
-export const ACCESS_LOST = "Cannot go on: the API token or the login is no longer valid";
+export const ACCESS_LOST =
+  "Cannot go on: the API token or the login is no longer valid, or its scope was suspended";
 
 /**
  * Registers an authorized request as an open call, which is aborted if the client's token or login becomes
@@ -142,7 +146,10 @@ export function holdCall(
 ): OpenCall | undefined {
   if (client === undefined || policy.principalOf === undefined) return undefined;
   if (client === LOCAL && bearerOf(auth) !== undefined) return undefined;
-  return policy.openCalls?.hold(client.name, () => !("kind" in authenticate(auth, policy)));
+  return policy.openCalls?.hold(client.name, () => {
+    const current = authenticate(auth, policy);
+    return !("kind" in current) && hasRole(current, client.role);
+  });
 }
 
 /**

@@ -38,6 +38,7 @@ import { AcceptedHosts } from "./tls/accepted_hosts.ts";
 import { apiTags } from "./tls/api_nodes.ts";
 import { type ApiCertificate, apiCertificate, ApiKey } from "./tls/own_certificate.ts";
 import { lockToken } from "./token.ts";
+import type { PolicyGate } from "../trust/policy/gate.ts";
 import { ApiTokens, openTokens, type Tokens } from "./tokens/mod.ts";
 
 /**
@@ -51,8 +52,9 @@ export async function openAudit({ config, stack, log }: NodeContext): Promise<Au
 /** Opens the API tokens, and the service that reads the audit logs of all nodes. */
 export function openAccess(
   { config: { nodeName }, stack, log }: NodeContext,
-  { cluster, scheduling, audit }: {
+  { cluster, policies, scheduling, audit }: {
     cluster: ClusterSubsystem;
+    policies: PolicyGate;
     scheduling: SchedulingSubsystem;
     audit: AuditLog;
   },
@@ -60,7 +62,7 @@ export function openAccess(
   const { core, view, network } = cluster;
   stack.add(serveAudit({ nodeName, audit, core, view, network }));
   const apis = () => stack.features.flatMap(({ clientApis = [] }) => clientApis);
-  return stack.add(openTokens({ cluster, limits: scheduling.placement.limits, apis, log }));
+  return stack.add(openTokens({ cluster, limits: scheduling.placement.limits, policies, apis, log }));
 }
 
 /** Starts serving calls from other nodes. All features must have been opened before. */

@@ -40,7 +40,7 @@ import { NodeSettings } from "../settings/mod.ts";
 import type { Images } from "../storage/images/images.ts";
 import { openLocalStorage, openStorage, openStorageRecords } from "../storage/mod.ts";
 import type { RotatableIdentity } from "../trust/beacon/identity_file.ts";
-import { openLocalTrust, openTrust, recordUsage, resumeTrust } from "../trust/mod.ts";
+import { openLocalTrust, openTrust, recordUsage } from "../trust/mod.ts";
 import { FeatureStack, type NodeContext, requireOpen } from "../subsystem.ts";
 import { adoptWorkloads, openWorkloads } from "../workloads/mod.ts";
 import { NodeAddresses } from "./addresses.ts";
@@ -189,7 +189,7 @@ export async function startNode(
   const proofs = recordUsage(node, { ...machine, manager, later });
   await adoptWorkloads(node, { ...machine, manager, later, signal });
   const discovery = later.discovery = await openPrivateNetworks(node, { ...machine, manager });
-  resumeTrust(node, { localTrust, proofs, manager, later });
+  proofs.recorder.resume(later.started);
 
   // 2. Open the membership, the replicated records with the state stored in them, and gossip.
   const endWorkloads = () => manager.shutDown();
@@ -262,7 +262,7 @@ export async function startNode(
       apps: desired.apps,
     }),
   );
-  const tokens = openAccess(node, { cluster, scheduling, audit });
+  const tokens = openAccess(node, { cluster, policies: trust.policies.gate, scheduling, audit });
   const subsystems: ClusterSubsystems = { cluster, network, storage, scheduling, apps, operations };
   later.open(subsystems);
 

@@ -57,6 +57,18 @@ export function owningApplication(
   return replica?.application ?? (job?.application || undefined);
 }
 
+/** The parts of a request or spec that decide the scopes of a workload. */
+export type ScopedWorkload = Parameters<typeof owningApplication>[0] & {
+  name?: string;
+  job?: { scheduleId?: string };
+};
+
+/** Returns the name that decides the scopes of a workload: that of its application or schedule, or its own. */
+export function nameInScope(workload: ScopedWorkload): string {
+  const { name = "", job } = workload;
+  return owningApplication(workload) ?? (job?.scheduleId ? name.replace(/-\d{12}$/, "") : name);
+}
+
 /** Returns the name of the job of `run SERVICE` with this id, such as `shop-web-run-0a1b2c`. */
 export function jobName({ application, service }: ServiceName, id: string): string {
   return `${`${application}-${service}`.slice(0, 50)}-run-${id.slice(0, 6)}`.toLowerCase().replace(

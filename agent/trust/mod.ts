@@ -16,6 +16,7 @@ import { PinnedIdentities } from "./beacon/pinned_identities.ts";
 import { IdentitySigner, recordAuthor, verifyRecord } from "./beacon/signatures.ts";
 import { SignedCalls } from "./beacon/signed_calls.ts";
 import type { Candidate } from "./policy/candidates.ts";
+import { enforcePolicies } from "./policy/enforcement.ts";
 import { openPolicies, type Policies } from "./policy/mod.ts";
 import { type ClusterProofs, openProofs, type Proofs, type ProofsOptions } from "./proof/mod.ts";
 import { NodeUsage, type UsageOptions } from "./usage/mod.ts";
@@ -64,23 +65,6 @@ export function recordUsage(
   return proofs;
 }
 
-/**
- * Applies the network policies to the workloads that were already running when the agent started, now and
- * after each policy change. Resumes recording their proofs of resource use once the node has started.
- */
-export function resumeTrust(
-  { stack }: NodeContext,
-  { localTrust: { policies }, proofs, manager, later }:
-    & Pick<TrustOptions, "localTrust" | "proofs" | "manager">
-    & {
-      later: { started: Promise<void> };
-    },
-): void {
-  manager.applyNetworkPolicies({ isFirst: true });
-  stack.use(policies.store.changes.listen(() => manager.applyNetworkPolicies()));
-  proofs.recorder.resume(later.started);
-}
-
 export interface TrustOptions extends Pick<UsageOptions, "identity" | "engine" | "apps"> {
   localTrust: LocalTrust;
   proofs: Proofs;
@@ -106,6 +90,7 @@ export function openTrust(node: NodeContext, options: TrustOptions): TrustSubsys
   const { beacons, beacons: { beacon } } = localTrust;
   const { network, pins, members: { enrolled } } = cluster;
   const signedCalls = new SignedCalls({ nodeId, enrolled, publicKeyOf: (id) => pins.publicKeyOf(id) });
+  stack.add(enforcePolicies({ policies: localTrust.policies, records: cluster.records, manager }));
   const owners = new NameOwners(cluster.records);
   const clusterProofs = stack.add(proofs.join({ cluster, network, beacon, enrolled, owners }));
   const { attestations } = stack.add(beacons.join({ cluster, manager, sampleProof: clusterProofs.sample }));

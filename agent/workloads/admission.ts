@@ -342,6 +342,8 @@ export interface AdmissionPolicies<Policy = unknown> {
    * unrestricted.
    */
   networkRules(own: Policy | undefined): NetworkRules | undefined;
+  /** Returns a suspended scope that includes a workload; undefined if there is none, or the records are not open yet. */
+  suspendedScope(request: VmSpawnRequest): string | undefined;
 }
 
 /** The devices that workloads can use on this node. */

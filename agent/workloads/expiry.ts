@@ -35,7 +35,7 @@ export class Expiry implements Disposable {
     if (leftMs === Infinity || workloads.get(id) !== workload) return;
     this.forget(id);
     if (phase === "stopping" || closing.signal.aborted) return;
-    const delayMs = isArriving(workload) ? MAX_WAIT_MS : Math.max(0, Math.min(leftMs, MAX_WAIT_MS));
+    const delayMs = this.#isKept(workload) ? MAX_WAIT_MS : Math.max(0, Math.min(leftMs, MAX_WAIT_MS));
     this.#timers.set(id, setTimer(() => this.#check(workload), delayMs));
   }
 
@@ -44,10 +44,17 @@ export class Expiry implements Disposable {
     this.#timers.delete(id);
   }
 
+  /** A suspension keeps a workload's files, and gives the workload a new time to live when it is lifted. */
+  #isKept(workload: Workload): boolean {
+    const { isSuspended, request } = workload.record;
+    return isArriving(workload) || isSuspended ||
+      this.#context.options.policies.suspendedScope(request) !== undefined;
+  }
+
   #check(workload: Workload): void {
     const context = this.#context;
     const { id, record } = workload;
-    const isDue = msUntilExpiry(record.request, context.options.nowMs()) <= 0 && !isArriving(workload);
+    const isDue = msUntilExpiry(record.request, context.options.nowMs()) <= 0 && !this.#isKept(workload);
     if (!isDue) return this.follow(workload);
     context.options.log.info("the time to live of a workload has passed", { id });
     workload.record = { ...record, notice: EXPIRED };

@@ -20,6 +20,7 @@ import type { Workload } from "./workload.ts";
 /** Reason shown while a workload is restarted on request. */
 const RESTARTING = "it is being restarted";
 const STOPPED_ON_REQUEST = STATE_REASONS["stopped-on-request"];
+const SUSPENDED = `${STOPPED_ON_REQUEST}, because its scope is suspended`;
 /** How often a restart checks whether the workload's new process is running, in milliseconds. */
 const POLL_MS = 50;
 
@@ -101,15 +102,23 @@ async function changeFiles(
 export function stopInPlace(
   context: WorkloadContext,
   workload: Workload,
-  { graceMs }: { graceMs?: number },
+  { graceMs, isSuspension = false }: { graceMs?: number; isSuspension?: boolean },
 ): Promise<void> {
+  const reason = isSuspension ? SUSPENDED : STOPPED_ON_REQUEST;
   return context.queue.run(workload.id, async () => {
+    if (workload.record.isSuspended && !isSuspension) await setSuspended(context, workload, false);
     if (!isOneOf(workload.phase, ["running", "sleeping", "backing-off"])) return;
     requireStoppable(workload);
     const wasRunning = workload.phase === "running";
     try {
-      await endRun(context, workload, { reason: STOPPED_ON_REQUEST, code: "stopped-on-request", graceMs });
-      const record = { ...workload.record, isStoppedInPlace: true, isHeld: false, isAsleep: false };
+      await endRun(context, workload, { reason, code: "stopped-on-request", graceMs });
+      const record = {
+        ...workload.record,
+        isStoppedInPlace: true,
+        isSuspended: isSuspension,
+        isHeld: false,
+        isAsleep: false,
+      };
       await context.options.engine.setLabels(workload.id, encodeState(record));
       workload.record = record;
     } catch (error) {
@@ -121,7 +130,7 @@ export function stopInPlace(
     } finally {
       if (workload.phase !== "stopping") {
         enterStopped(context, workload);
-        if (wasRunning) context.emit("exited", workload.id, STOPPED_ON_REQUEST);
+        if (wasRunning) context.emit("exited", workload.id, reason);
         await context.syncRoutes();
       }
     }
@@ -130,12 +139,42 @@ export function stopInPlace(
 
 /** Enters the phase "stopped", and releases the workload's CPU and memory. */
 export function enterStopped({ ledger }: WorkloadContext, workload: Workload): void {
-  workload.enter("stopped", STOPPED_ON_REQUEST, "stopped-on-request");
+  workload.enter(
+    "stopped",
+    workload.record.isSuspended ? SUSPENDED : STOPPED_ON_REQUEST,
+    "stopped-on-request",
+  );
   ledger.adopt(workload.id, allocationOf(workload));
 }
 
+/** Decides whether a stopped workload starts when the suspension of its scope is lifted. */
+async function setSuspended(
+  context: WorkloadContext,
+  workload: Workload,
+  isSuspended: boolean,
+): Promise<void> {
+  await context.options.engine.setLabels(workload.id, encodeState({ ...workload.record, isSuspended }));
+  workload.record = { ...workload.record, isSuspended };
+  if (workload.phase === "stopped") enterStopped(context, workload);
+}
+
 async function leaveStopped(context: WorkloadContext, workload: Workload): Promise<void> {
-  const record = { ...workload.record, isStoppedInPlace: false, isHeld: true, failures: 0 };
+  const scope = context.options.policies.suspendedScope(workload.record.request);
+  if (scope !== undefined) {
+    // Remember the start. A rollout or restore that had stopped the workload does not ask again.
+    await setSuspended(context, workload, true);
+    throw refusal(
+      workload.id,
+      `the scope "${scope}" is suspended, so it starts when the suspension is lifted`,
+    );
+  }
+  const record = {
+    ...workload.record,
+    isStoppedInPlace: false,
+    isSuspended: false,
+    isHeld: true,
+    failures: 0,
+  };
   context.ledger.change(workload.id, workload.spec);
   try {
     await context.options.engine.setLabels(workload.id, encodeState(record));

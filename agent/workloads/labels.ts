@@ -82,6 +82,8 @@ export interface WorkloadRecord {
   isMoving?: boolean;
   /** True while an operator keeps the process stopped. */
   isStoppedInPlace?: boolean;
+  /** True if the stopped process starts again when the suspension of its scope is lifted. */
+  isSuspended?: boolean;
   /** True while the workload sleeps until the next request. */
   isAsleep?: boolean;
   /**
@@ -167,6 +169,7 @@ export function encodeState(record: Omit<WorkloadRecord, "request">): Record<str
     health: record.health ?? "",
     held: record.isHeld ? "1" : "",
     suspended: record.isStoppedInPlace ? "1" : "",
+    "scope-suspended": record.isSuspended ? "1" : "",
     asleep: record.isAsleep ? "1" : "",
     "last-sleep": record.lastSleep ?? "",
     "taken-from": record.takenFrom ?? "",
@@ -292,6 +295,7 @@ export function decodeLabels(
       ...(labels[`${LABEL_PREFIX}moving`] === "1" && { isMoving: true }),
       ...(labels[`${LABEL_PREFIX}asleep`] === "1" && { isAsleep: true }),
       ...(labels[`${LABEL_PREFIX}suspended`] === "1" && { isStoppedInPlace: true }),
+      ...(labels[`${LABEL_PREFIX}scope-suspended`] === "1" && { isSuspended: true }),
       ...(givenTo !== "" && { givenTo }),
       ...(takenFrom !== "" && { takenFrom }),
       ...((givenTo || takenFrom) !== "" && groupVolumes.length > 0 && { groupVolumes }),

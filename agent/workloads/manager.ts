@@ -32,6 +32,7 @@ import { backupLabels, requestLabels, SEALED_LABEL, UNNAMED_LABELS } from "./lab
 import { type PauseWork, type ResumingWork, whilePaused } from "./pause.ts";
 import { preview } from "./preview.ts";
 import { domainUrl, workloadUrl } from "./routes.ts";
+import { ScopeSuspension } from "./scope_suspension.ts";
 import { shutDown } from "./shutdown.ts";
 import { Sleeper } from "./sleep/mod.ts";
 import { allocationOf } from "./sleep/sleep_plan.ts";
@@ -63,6 +64,7 @@ export interface NodeVolume extends ListedVolume {
 export class WorkloadManager implements AsyncDisposable {
   readonly #context: WorkloadContext;
   readonly #supervisor: Supervisor;
+  readonly #suspension: ScopeSuspension;
   readonly #sleeper: Sleeper;
   readonly #expiry: Expiry;
   /** Workloads with a queued check of their containment. One is enough, and more would fill the queue. */
@@ -74,6 +76,10 @@ export class WorkloadManager implements AsyncDisposable {
     this.#supervisor = new Supervisor(this.#context);
     this.#sleeper = new Sleeper(this.#context);
     this.#expiry = new Expiry(this.#context);
+    this.#suspension = new ScopeSuspension(this.#context, {
+      supervisor: this.#supervisor,
+      expiry: this.#expiry,
+    });
   }
 
   /** Adopts running workloads and begins to handle containerd's events. Resolves after the first reconciliation with containerd. */
@@ -464,6 +470,11 @@ export class WorkloadManager implements AsyncDisposable {
     if (!isOneOf(workload.phase, ["starting", "running", "sleeping"])) {
       await restartWorkload(this.#context, workload, { appliesEdits });
     }
+  }
+
+  /** Stops and starts workloads as the suspensions of their scopes demand; see {@linkcode ScopeSuspension.apply}. */
+  applySuspensions(): boolean {
+    return this.#suspension.apply();
   }
 
   /** Postpones the end of a workload's time to live; see {@linkcode Expiry.extend}. */

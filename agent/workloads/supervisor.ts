@@ -229,13 +229,18 @@ export class Supervisor {
    */
   async #settle(workload: Workload): Promise<void> {
     const { id, record, spec, ended } = workload;
-    const { engine, volumes, setTimer } = this.#context.options;
-    if (spec.job?.isTemporary) {
-      const remove = () => stopWorkload(this.#context, workload);
-      workload.setTimer(setTimer(() => {
-        this.#context.background("cannot remove a finished job, will retry", id, remove);
-      }, TEMPORARY_MS));
-    }
+    const { engine, volumes, setTimer, policies } = this.#context.options;
+    const remove = (): void => {
+      if (policies.suspendedScope(record.request) !== undefined) {
+        return workload.setTimer(setTimer(remove, TEMPORARY_MS));
+      }
+      this.#context.background(
+        "cannot remove a finished job, will retry",
+        id,
+        () => stopWorkload(this.#context, workload),
+      );
+    };
+    if (spec.job?.isTemporary) workload.setTimer(setTimer(remove, TEMPORARY_MS));
     const { signal } = this.#context.closing;
     try {
       await engine.setLabels(id, encodeState(record));

@@ -238,6 +238,7 @@ const NO_POLICIES: WorkloadManagerOptions["policies"] = {
   choose: ({ policyJson }) => Promise.resolve({ policyJson }),
   admit: () => ({}),
   networkRules: () => undefined,
+  suspendedScope: () => undefined,
 };
 
 /** A fake volume provider whose volumes always exist and are current. They cannot move. */

@@ -20,7 +20,7 @@ export async function readPolicy(given: string | undefined, io: Io): Promise<Req
 }
 
 /** Parses a policy file. Throws {@linkcode UsageError} with line and key. */
-async function parsePolicyFile(path: string, io: Io): Promise<ParsedPolicy> {
+export async function parsePolicyFile(path: string, io: Io): Promise<ParsedPolicy> {
   const { PolicyParser } = await import("../../agent/trust/policy/parse.ts");
   const text = orUsageError(() => io.readTextFile(path), `Cannot use policy "${path}"`);
   return orUsageError(() => new PolicyParser().parseFile(text, path));

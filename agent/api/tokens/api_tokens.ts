@@ -14,11 +14,14 @@ import { sha256 } from "../../../runtime/lib/digests.ts";
 import { cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { membersBelow, requireUpgraded, SCOPE_RULES_LEVEL } from "../../cluster/core/upgrades.ts";
-import { NO_VERSION, type RecordStore } from "../../cluster/records/records.ts";
+import { NO_VERSION, type RecordListener, type RecordStore } from "../../cluster/records/records.ts";
 import {
   MAX_SCOPES,
+  rulesIn,
   rulesOfScope,
+  SCOPE_PREFIX,
   scopeRecordKey,
+  scopesOf,
   storedScopes,
 } from "../../cluster/secrets/scope_records.ts";
 import {
@@ -93,12 +96,23 @@ export class ApiTokens {
     const isSame = timingSafeEqual(sha256(given!.secret), storedHash(known));
     if (!isSame || isExpired(known.token, this.#nowMs()) || !isRole(role)) return undefined;
     if (scope === "") return { name, role };
-    return { name, role, scope, grants: { domains, ports, images }, ...(managesData && { managesData }) };
+    const isSuspended = scope.split(",").every((pattern) =>
+      scopesOf(this.#records, pattern, this.#nowMs()).some(({ isSuspended }) => isSuspended)
+    );
+    const principal = {
+      name,
+      role,
+      scope,
+      grants: { domains, ports, images },
+      ...(managesData && { managesData }),
+    };
+    return isSuspended ? { ...principal, role: "read", isSuspended } : principal;
   };
 
-  /** Calls `changed` whenever a token is created, replaced or removed. Returns a function that removes the listener. */
-  listen(changed: () => void): () => void {
-    return this.#records.listen(TOKEN_PREFIX, changed);
+  /** Calls `changed` whenever a token or a scope's record changes. Returns a function that removes the listener. */
+  listen(changed: RecordListener): () => void {
+    const removals = [TOKEN_PREFIX, SCOPE_PREFIX].map((prefix) => this.#records.listen(prefix, changed));
+    return () => removals.forEach((remove) => remove());
   }
 
   /**
@@ -279,8 +293,7 @@ export class ApiTokens {
   }
 
   #isRecorded(rules: ScopeRules): boolean {
-    const record = this.#records.get(scopeRecordKey(rules.scope));
-    const stored = record && this.#records.read(record, (value) => fromBinary(ScopeRulesSchema, value));
+    const stored = rulesIn(this.#records, this.#records.get(scopeRecordKey(rules.scope)));
     return stored !== undefined && equals(ScopeRulesSchema, stored, rules);
   }
 

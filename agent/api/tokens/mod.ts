@@ -24,7 +24,17 @@ import { recordScopes, tokenService, type TokenServiceOptions } from "./service.
 export { ApiTokens };
 
 /** The fields of a request that set a token's rights, for the audit log. */
-const RIGHTS = ["domains", "ports", "images", "managesData", "limits", "isContained", "privateRanges"];
+const RIGHTS = [
+  "domains",
+  "ports",
+  "images",
+  "managesData",
+  "limits",
+  "isContained",
+  "privateRanges",
+  "isSuspended",
+  "policy",
+];
 /** How often to look for scopes without a record, in milliseconds. */
 const RECORD_SCOPES_MS = 30_000;
 
@@ -36,7 +46,7 @@ export interface Tokens extends Feature {
 
 /** Opens the store of API tokens and the `TokenService`. */
 export function openTokens(
-  options: Pick<TokenServiceOptions, "cluster" | "limits" | "apis"> & { log: Log },
+  options: Pick<TokenServiceOptions, "cluster" | "limits" | "policies" | "apis"> & { log: Log },
 ): Tokens {
   const { cluster, cluster: { records, core, signal }, log } = options;
   const tokens = new ApiTokens(records, Date.now, core);

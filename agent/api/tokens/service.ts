@@ -5,13 +5,13 @@ import { cannot } from "../../../runtime/lib/errors.ts";
 import { membersBelow, SCOPE_RULES_LEVEL } from "../../cluster/core/upgrades.ts";
 import type { RecordVersion } from "../../cluster/records/core/record.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
-import { SCOPE_PREFIX, storedScopes } from "../../cluster/secrets/scope_records.ts";
-import { TOKEN_PREFIX } from "../../cluster/secrets/token_records.ts";
+import { storedScopes } from "../../cluster/secrets/scope_records.ts";
 import { EXPIRY_WAIT_MS, takeWithin } from "../../cluster/state/locks.ts";
 import type { ClientApi } from "../../rpc/access.ts";
 import { askNodes } from "../../rpc/ask_nodes.ts";
 import { clientName, principalOf } from "../../rpc/principal.ts";
 import type { ScopeLimits } from "../../scheduling/placement/scope_limits.ts";
+import type { PolicyGate } from "../../trust/policy/gate.ts";
 import { missingRight } from "../guard.ts";
 import { accessTable } from "../interceptors.ts";
 import type { ApiKey } from "../tls/own_certificate.ts";
@@ -27,20 +27,25 @@ export interface TokenServiceOptions {
   key: Pick<ApiKey, "pin" | "replace">;
   cluster: Pick<ClusterSubsystem, "core" | "records" | "recordSync" | "network" | "locks" | "signal">;
   limits: Pick<ScopeLimits, "used">;
+  policies: Pick<PolicyGate, "ownPolicy" | "effective">;
   /** Returns all services for clients. They are known only once the node has started. */
   apis: () => readonly ClientApi[];
 }
 
 /** Returns the service that manages API tokens. */
 export function tokenService(
-  { tokens, key, cluster, limits, apis }: TokenServiceOptions,
+  { tokens, key, cluster, limits, policies, apis }: TokenServiceOptions,
 ): ServiceImpl<typeof TokenService> {
+  /** Throws if a scope's policy is invalid, or cannot be combined with the cluster's. */
+  const checkPolicy = async ({ policy: policyJson = "" }: { policy?: string }): Promise<void> =>
+    void policies.effective((await policies.ownPolicy({ policy: "", policyJson })).own);
   return {
     async create(request, context) {
       const { name, scope } = request;
+      await checkPolicy(request);
       const createdBy = clientName(context) ?? "";
       const given = { ...request, ttlMs: Number(request.ttlMs), createdBy, pin: await key.pin() };
-      const [created, unconfirmedNodes] = await changeEverywhere(name, cluster, async () => {
+      const [created, unconfirmedNodes] = await changeEverywhere(name, { tokens, cluster }, async () => {
         const isNewScope = scope !== "" && tokens.rulesOf(scope) === undefined;
         return { token: await tokens.create(given), rules: tokens.rulesOf(scope), isNewScope };
       });
@@ -54,7 +59,12 @@ export function tokenService(
           "the others have removed; use another node, or remove the token and create a new one";
         throw cannot(action, "unavailable", reason);
       }
-      const [updated, unconfirmedNodes] = await changeEverywhere(name, cluster, () => tokens.update(request));
+      await checkPolicy(request);
+      const [updated, unconfirmedNodes] = await changeEverywhere(
+        name,
+        { tokens, cluster },
+        () => tokens.update(request),
+      );
       return { ...updated, unconfirmedNodes };
     },
     show(_request, context) {
@@ -72,7 +82,11 @@ export function tokenService(
     },
     list: () => ({ tokens: tokens.list(), scopes: storedScopes(cluster.records) }),
     async remove({ name }) {
-      const [, unconfirmedNodes] = await changeEverywhere(name, cluster, () => tokens.remove(name));
+      const [, unconfirmedNodes] = await changeEverywhere(
+        name,
+        { tokens, cluster },
+        () => tokens.remove(name),
+      );
       return { unconfirmedNodes };
     },
     async replaceKey() {
@@ -92,14 +106,10 @@ export async function recordScopes(
   const { core } = cluster;
   if (!core.hasMajority || membersBelow(core, SCOPE_RULES_LEVEL).length > 0) return;
   while (tokens.unrecordedScopes().length > 0) {
-    await changeEverywhere(
-      "all scopes",
-      cluster,
-      () =>
-        Promise.all(
-          tokens.unrecordedScopes().slice(0, SCOPES_PER_LOCK).map((rules) => tokens.recordRules(rules)),
-        ),
-    );
+    await changeEverywhere("all scopes", { tokens, cluster }, () =>
+      Promise.all(
+        tokens.unrecordedScopes().slice(0, SCOPES_PER_LOCK).map((rules) => tokens.recordRules(rules)),
+      ));
   }
 }
 
@@ -109,9 +119,10 @@ export async function recordScopes(
  */
 async function changeEverywhere<T>(
   name: string,
-  { core, records, recordSync, network, locks, signal }: TokenServiceOptions["cluster"],
+  { tokens, cluster }: Pick<TokenServiceOptions, "tokens" | "cluster">,
   change: () => Promise<T>,
 ): Promise<[result: T, unconfirmedNodes: string[]]> {
+  const { core, records, recordSync, network, locks, signal } = cluster;
   const lock = await takeWithin(() => locks.take("api-tokens", name.slice(0, 64)), {
     timeoutMs: EXPIRY_WAIT_MS,
     signal,
@@ -123,12 +134,10 @@ async function changeEverywhere<T>(
   const written = new Map<string, RecordVersion>();
   try {
     await (lock.changedOn ? recordSync.catchUpAll(lock.changedOn) : recordSync.catchUpIfBehind());
-    using listeners = new DisposableStack();
-    for (const prefix of [SCOPE_PREFIX, TOKEN_PREFIX]) {
-      listeners.defer(records.listen(prefix, ({ key, version }) => {
-        if (version.writer === records.writers.selfId) written.set(key, version);
-      }));
-    }
+    using listener = new DisposableStack();
+    listener.defer(tokens.listen(({ key, version }) => {
+      if (version.writer === records.writers.selfId) written.set(key, version);
+    }));
     const result = await change();
     const missing = await askNodes(core, {
       isWanted: ({ isSelf }) => !isSelf,

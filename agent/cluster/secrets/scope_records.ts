@@ -13,6 +13,7 @@ import {
 import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { scopeKey } from "../../spec/scope_names.ts";
 import type { RecordKey } from "../records/core/kinds.ts";
+import type { StoredRecord } from "../records/core/record.ts";
 import type { Records, RecordStore } from "../records/records.ts";
 import { isExpired, storedTokens, TOKEN_PREFIX } from "./token_records.ts";
 
@@ -59,13 +60,19 @@ export function rulesOfScope(records: Store, scope: string, nowMs?: number): Sco
   return scopesOf(records, key.split(",")[0], nowMs).find((rules) => rules.scope === key);
 }
 
+/** Decodes the record of a scope; undefined if it is absent, removed or damaged. */
+export function rulesIn(
+  records: Pick<Records, "read">,
+  record: StoredRecord | undefined,
+): ScopeRules | undefined {
+  return record?.value && records.read(record, (value) => fromBinary(ScopeRulesSchema, value));
+}
+
 function indexOf(records: Store, nowMs: number): Index {
   const changeCount = records.changeCount?.(SCOPE_PREFIX, TOKEN_PREFIX);
   const known = INDEXES.get(records);
   if (changeCount !== undefined && known?.changeCount === changeCount && nowMs < known.untilMs) return known;
-  const stored = records.list(SCOPE_PREFIX).flatMap((record) =>
-    records.read(record, (value) => fromBinary(ScopeRulesSchema, value)) ?? []
-  );
+  const stored = records.list(SCOPE_PREFIX).flatMap((record) => rulesIn(records, record) ?? []);
   const scopes = new Map(stored.map((rules) => [rules.scope, rules]));
   let untilMs = Infinity;
   for (const token of storedTokens(records).filter(({ scope }) => scope !== "")) {

@@ -1,4 +1,5 @@
 import { create } from "@bufbuild/protobuf";
+import type { ScopedWorkload } from "../../spec/replica_name.ts";
 import {
   type NodeStateResponse,
   type PolicyContext,
@@ -47,13 +48,12 @@ export interface PlacedWorkload {
 }
 
 /** Workload for which a policy is evaluated. `WorkloadSpec` is assignable to this type. */
-export interface PlacementRequest {
+export interface PlacementRequest extends ScopedWorkload {
   /**
    * Id of the workload if it is being moved or rescheduled. Rules and quotas do not count the workload's
    * existing instance.
    */
   id?: string;
-  name?: string;
   image: string;
   milliCpus: number;
   /** CPU that a node reserves for the workload, in thousandths of a core. `milliCpus` by default. */

@@ -1,3 +1,5 @@
+import type { ScopeRules } from "../../../proto/gen/hypercore/v1/token_pb.ts";
+import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { cannot, reasonOf, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { SignatureRule } from "../../../runtime/image/mod.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -15,6 +17,7 @@ import {
 import type { Candidate, PlacementRequest, Violation } from "./candidates.ts";
 import { type PolicyObservation, ruleFamily } from "./observation.ts";
 import { MAX_SPAWN_POLICY_BYTES } from "../../spec/limits.ts";
+import { nameInScope, type ScopedWorkload } from "../../spec/replica_name.ts";
 import type { Admission } from "../../workloads/admission.ts";
 import { deniesRawSockets } from "./permission.ts";
 import type { Policy } from "./policy.ts";
@@ -35,7 +38,7 @@ export interface PolicyGateOptions {
 }
 
 /** Policy fields of a spawn request. */
-export interface PolicyChoice {
+export interface PolicyChoice extends ScopedWorkload {
   /** Name of a policy in the policy directory. Empty if the request names none. */
   policy: string;
   /** Policy as JSON text. Empty if the request contains none. */
@@ -44,9 +47,9 @@ export interface PolicyChoice {
 
 /** Policy that a spawn request contains or names. */
 export interface ChosenPolicy {
-  /** The spawn request's own policy, parsed. Absent if the request has none. */
+  /** The policies of the request's scopes, tightened by the request's own. Absent if there is none. */
   own?: Policy;
-  /** Policy as JSON text; empty if the request has none. */
+  /** The request's own policy as JSON text; empty if the request has none. */
   policyJson: string;
 }
 
@@ -57,6 +60,8 @@ export interface ChosenPolicy {
  */
 export class PolicyGate {
   readonly #options: PolicyGateOptions;
+  /** Returns the rules of the scopes that include a name. Set once the records are open. */
+  scopesOf: (name: string) => readonly ScopeRules[] = () => [];
 
   constructor(options: PolicyGateOptions) {
     this.#options = options;
@@ -67,7 +72,22 @@ export class PolicyGate {
    * name, so that later changes to the policy file do not affect the workload. Throws `not-found` for an unknown name, and
    * `invalid` for a policy that is invalid or too large for a request.
    */
-  async choose({ policy: name, policyJson }: PolicyChoice): Promise<ChosenPolicy> {
+  async choose(request: PolicyChoice): Promise<ChosenPolicy> {
+    const chosen = await this.ownPolicy(request);
+    for (const { scope, policy: text } of this.scopesOf(nameInScope(request))) {
+      if (text === "") continue;
+      const { policy } = await this.#options.store.parse(text, `of the scope "${scope}"`);
+      chosen.own = chosen.own === undefined ? policy : tighten(policy, chosen.own);
+    }
+    return chosen;
+  }
+
+  suspendedScope(workload: ScopedWorkload): string | undefined {
+    return this.scopesOf(nameInScope(workload)).find(({ isSuspended }) => isSuspended)?.scope;
+  }
+
+  /** Like {@linkcode choose}, but without the policies of scopes. */
+  async ownPolicy({ policy: name, policyJson }: PolicyChoice): Promise<ChosenPolicy> {
     const { store } = this.#options;
     if (name === "" && policyJson === "") return { policyJson };
     const { policy, text } = name === "" ? await store.parse(policyJson) : await store.named(name);
@@ -109,6 +129,7 @@ export class PolicyGate {
     request: PlacementRequest,
     { isDryRun = false }: { isDryRun?: boolean } = {},
   ): Admission {
+    this.#rejectSuspended(request);
     const policy = this.effective(own);
     if (policy === undefined) return {};
     const evaluation = this.#try(policy, () => this.#evaluateHere(policy, request), {
@@ -142,6 +163,7 @@ export class PolicyGate {
    * undefined.
    */
   rank(own: Policy | undefined, request: PlacementRequest, nodes: readonly Candidate[]): Ranking | undefined {
+    this.#rejectSuspended(request);
     const policy = this.effective(own);
     if (policy === undefined) return undefined;
     const bare = nodes.map((node) => ({ ...node, capacity: undefined }));
@@ -156,6 +178,17 @@ export class PolicyGate {
         for (const violation of verdict?.violations ?? []) this.#log(violation, verdict?.node.name);
       },
     };
+  }
+
+  #rejectSuspended(request: PlacementRequest): void {
+    const scope = this.suspendedScope(request);
+    if (scope === undefined) return;
+    const remedy = commandLine`hypercore token update --scope ${scope} --no-suspend`;
+    throw cannot(
+      "admit the workload",
+      "precondition",
+      `the scope "${scope}" is suspended; "${remedy}" lifts that`,
+    );
   }
 
   #evaluateHere(policy: Policy, request: PlacementRequest): Evaluation {

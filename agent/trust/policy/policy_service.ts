@@ -14,7 +14,7 @@ import type { PolicyStore } from "./store.ts";
 
 export interface PolicyServiceOptions {
   store: Pick<PolicyStore, "current" | "reloadError">;
-  gate: Pick<PolicyGate, "choose" | "effective">;
+  gate: Pick<PolicyGate, "choose" | "ownPolicy" | "effective">;
   /** Returns all known nodes. */
   candidates: () => readonly Candidate[];
   /** Validates a request. Throws `invalid`. */
@@ -55,7 +55,7 @@ export function policyService(options: PolicyServiceOptions): ServiceImpl<typeof
       if (request === undefined) throw cannot("explain", "invalid", "the message has no request");
       const isReader = principalOf(context)?.role === "read";
       if (isReader) refuseProbing(request);
-      const { own } = await gate.choose(request);
+      const { own } = await (alone ? gate.ownPolicy(request) : gate.choose(request));
       if (alone && own === undefined) {
         throw cannot("explain the request's own policy", "invalid", "it has none");
       }

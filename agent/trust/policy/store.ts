@@ -85,8 +85,8 @@ export class PolicyStore implements AsyncDisposable {
   }
 
   /** Parses the policy in a spawn request. Throws {@linkcode PolicyError} if it is invalid. */
-  async parse(text: string): Promise<ParsedPolicy> {
-    return (await this.#loadParser()).parse(text, "of the request");
+  async parse(text: string, source = "of the request"): Promise<ParsedPolicy> {
+    return (await this.#loadParser()).parse(text, source);
   }
 
   /**

@@ -175,5 +175,11 @@ function withRights(command: ReturnType<typeof clientCommand>) {
         "with a contained scope: private addresses that its workloads may reach, e.g. 10.0.5.0/24",
         String,
       ),
-    );
+    )
+    .option(
+      "--policy <file>",
+      "with a scope: policy that its workloads must meet besides the cluster's, or none",
+    )
+    .option("--suspend", "with a scope: stop its workloads, keep its data, and let its tokens only read")
+    .option("--no-suspend", "with a scope: lift its suspension, and start what was running");
 }

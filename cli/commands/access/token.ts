@@ -14,6 +14,7 @@ import { connectApi } from "../../client/mod.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
+import { parsePolicyFile } from "../../options/policy_file.ts";
 import { printDone } from "../../output/done.ts";
 import { formatAttributes, formatTable, formatTime, printable } from "../../output/mod.ts";
 
@@ -32,6 +33,8 @@ interface RightOptions {
   disk?: number;
   contained?: boolean;
   privateRange?: string[];
+  policy?: string;
+  suspend?: boolean;
 }
 
 interface Amounts {
@@ -71,7 +74,7 @@ export async function tokenCreate(
 ): Promise<void> {
   const api = connectApi(options, io);
   const { role, scope, ttl, domain: domains, port: ports, image: images } = options;
-  const rights = { domains, ports, images, managesData: options.data, ...rulesOf(options) };
+  const rights = { domains, ports, images, managesData: options.data, ...await rulesOf(options, io) };
   const request = {
     name,
     role,
@@ -107,7 +110,14 @@ export async function tokenUpdate(
   const subject = name ? `token "${name}"` : `scope "${scope}"`;
   const [domains, ports, images, privateRanges] = [domain, port, image, privateRange]
     .map((texts) => texts && { values: texts.filter((text) => text !== "") });
-  const { limits, ...change } = { domains, ports, images, managesData, privateRanges, ...rulesOf(options) };
+  const { limits, ...change } = {
+    domains,
+    ports,
+    images,
+    managesData,
+    privateRanges,
+    ...await rulesOf(options, io),
+  };
   if (Object.values({ ...limits, ...change }).every((each) => each === undefined)) {
     throw new UsageError(
       `Cannot update ${subject}: say what to change; "hypercore token update --help" lists the options`,
@@ -181,14 +191,18 @@ export async function replaceApiKey(options: ClientOptions & { json?: true }, io
 }
 
 /** Returns the fields for a scope's rules that the requests to create and to update have in common. */
-function rulesOf({ cpus, memory, replicas, disk, contained }: RightOptions) {
+async function rulesOf(
+  { cpus, memory, replicas, disk, contained, policy: file, suspend }: RightOptions,
+  io: Io,
+) {
   const limits = {
     cpus: cpus && cpus / 1000,
     memoryBytes: memory === undefined ? undefined : BigInt(memory) << 20n,
     replicas,
     diskBytes: disk === undefined ? undefined : BigInt(disk),
   };
-  return { limits, isContained: contained };
+  const policy = file === "none" ? "" : file && (await parsePolicyFile(file, io)).text;
+  return { limits, isContained: contained, policy, isSuspended: suspend };
 }
 
 /** Returns what the creator of a token should know about the rules of its scope. */
