@@ -18,6 +18,8 @@ export const DEFAULT_HEADING = "Options:";
 
 const PROJECT = "file project-name project-directory profile env-file";
 const CONNECTION = "context api api-ca api-pin token grpc-bind-addr data-dir config";
+const SCOPE_RULES =
+  "cpus memory replicas disk contained no-contained private-range policy suspend no-suspend";
 
 const AGENT: Groups = {
   "Common options:": "join advertise-addr node-name tag data-dir log-level log-format config help",
@@ -89,7 +91,13 @@ const GROUPS: Readonly<Record<string, Groups>> = {
   },
   "token create": {
     "Common options:": "role scope ttl allow-overlap json help",
-    "Rights and limits of a scope:": "domain port image data cpus memory replicas",
+    "Rights of a token with a scope:": "domain port image data",
+    "Rules of the scope:": SCOPE_RULES,
+  },
+  "token update": {
+    "Common options:": "scope json help",
+    "Rights of a token with a scope:": "domain port image data no-data",
+    "Rules of the scope:": SCOPE_RULES,
   },
 };
 

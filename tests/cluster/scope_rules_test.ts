@@ -130,13 +130,13 @@ Deno.test("the rules of a scope hold on every node", async (t) => {
     assert.deepEqual((await clientOf(n1, TokenService).list({}, as(ROOT))).scopes, []);
   });
 
-  await t.step("the limits in a token of 0.6.0 outlive that token", async () => {
+  await t.step("the scopes of 0.6.0 get records, and keep their limits and their reach", async () => {
+    const { records, features } = n1.running;
     const token = { name: "ci", role: "operate", scope: "site", limits: { replicas: 1 } };
-    await n1.running.records.put(
-      "api-token/ci",
-      toBinary(TokenRecordSchema, create(TokenRecordSchema, { token })),
-    );
-    await cli("token remove ci");
+    await records.put("api-token/ci", toBinary(TokenRecordSchema, create(TokenRecordSchema, { token })));
+    await features.find((feature) => feature.recordKinds?.["api-token"])?.start?.();
+    await until("n2 has the record", () => n2.running.records.list("scope/").length === 1);
+    await n2.running.records.remove("api-token/ci");
     const { scopes } = await clientOf(n2, TokenService).list({}, as(ROOT));
     assert.partialDeepStrictEqual(scopes, [{ scope: "site", limits: { replicas: 1 }, isContained: false }]);
   });
