@@ -74,25 +74,29 @@ function Report({ report, nowMs }: { report: GetUsageResponse; nowMs: number }) 
 function Totals({ usage }: { usage: Usage }) {
   const external = (bytes: number) => `${formatBytes(bytes)} external`;
   return (
-    <dl class="tiles">
-      <Tile title="Running" value={formatAmount(usage.runningSeconds / 3_600)} detail="hours" />
-      <Tile title="CPU" value={formatAmount(usage.cpuSeconds)} detail="seconds" />
-      <Tile title="Memory" value={formatAmount(usage.memoryGibHours)} detail="GiB-hours" />
-      <Tile title="Volumes" value={formatAmount(usage.volumeGibHours)} detail="GiB-hours" />
-      <Tile title="Other files" value={formatAmount(usage.fileGibHours)} detail="GiB-hours" />
-      <Tile title="Reserved CPU" value={formatAmount(usage.reservedCpuSeconds)} detail="seconds" />
-      <Tile title="Reserved memory" value={formatAmount(usage.reservedMemoryGibHours)} detail="GiB-hours" />
-      <Tile
-        title="Network in"
-        value={formatBytes(usage.networkInBytes)}
-        detail={external(usage.externalInBytes)}
-      />
-      <Tile
-        title="Network out"
-        value={formatBytes(usage.networkOutBytes)}
-        detail={external(usage.externalOutBytes)}
-      />
-    </dl>
+    <>
+      <dl class="tiles">
+        <Tile title="Running" value={formatAmount(usage.runningSeconds / 3_600)} detail="hours" />
+        <Tile title="CPU" value={formatAmount(usage.cpuSeconds)} detail="seconds" />
+        <Tile title="Memory" value={formatAmount(usage.memoryGibHours)} detail="GiB-hours" />
+        <Tile title="Reserved CPU" value={formatAmount(usage.reservedCpuSeconds)} detail="seconds" />
+        <Tile title="Reserved memory" value={formatAmount(usage.reservedMemoryGibHours)} detail="GiB-hours" />
+      </dl>
+      <dl class="tiles">
+        <Tile title="Volumes" value={formatAmount(usage.volumeGibHours)} detail="GiB-hours" />
+        <Tile title="Other files" value={formatAmount(usage.fileGibHours)} detail="GiB-hours" />
+        <Tile
+          title="Network in"
+          value={formatBytes(usage.networkInBytes)}
+          detail={external(usage.externalInBytes)}
+        />
+        <Tile
+          title="Network out"
+          value={formatBytes(usage.networkOutBytes)}
+          detail={external(usage.externalOutBytes)}
+        />
+      </dl>
+    </>
   );
 }
 
