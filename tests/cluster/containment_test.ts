@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { isDeepStrictEqual } from "node:util";
 import { runCli } from "../../cli/testing/run_cli.ts";
+import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { HostAccess } from "../../runtime/network/ruleset.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
@@ -57,7 +58,7 @@ Deno.test("the workloads that a scoped token has created are contained, wherever
   const acme = await cli("token create acme --role operate --scope acme-* --image web");
 
   await t.step("a new scope contains single workloads, replicas and jobs", async () => {
-    await cli("spawn web:1 --name acme-box --node n1 --health-cmd true", acme);
+    await clientOf(n1, ClusterService).spawn({ ...WEB, name: "acme-box", node: "n1" }, as(acme));
     await deploy("acme-shop", acme, { node: "n2" });
     await clientOf(n1, AppService).run({ application: application("acme-shop"), detached: true }, as(acme));
     await expect("acme-", []);

@@ -47,7 +47,7 @@ async function ok(...args: Parameters<typeof run>): Promise<string> {
 /** Returns a new token with these flags. */
 async function tokenOf(node: TestNode, flags: string): Promise<{ token: string }> {
   return {
-    token: JSON.parse((await ok(node, `token create ${flags} --json`)).replace(/^note: .*/, "")).token,
+    token: JSON.parse((await ok(node, `token create ${flags} --json`)).replace(/^note: .*/gm, "")).token,
   };
 }
 

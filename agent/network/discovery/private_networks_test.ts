@@ -25,14 +25,19 @@ async function tempDir() {
 /** Starts the private networks of a node that runs {@linkcode WEB}. `known` has the nodes whose states it has received. */
 async function start(
   stateDir: string,
-  { members, spec }: { members: NetworkMember[]; spec?: Partial<Workload["spec"]> },
+  { members, spec, openRanges }: {
+    members: NetworkMember[];
+    spec?: Partial<Workload["spec"]>;
+    openRanges?: string[];
+  },
 ) {
   const workload = {
     id: WEB.id,
     phase: "running",
     address: LOCAL,
     spec: { networks: WEB.networks, dns: [], ...spec },
-  } as Workload;
+    container: { networkRules: { containment: openRanges && { openRanges } } },
+  } as unknown as Workload;
   const applied: PrivateNetworkRules[] = [], known = new Set<string>(), claims = new Claims();
   for (const [i, id] of [SELF, "n2"].entries()) claims.set(id, { cidr: `10.48.${i}.0/24`, sinceMs: 1 });
   const names = new NameResolver(), workloads = [workload];
@@ -84,6 +89,21 @@ Deno.test("a workload in internal networks resolves only their names", async () 
   });
   assert.deepEqual(await node.resolve(LOCAL, "tasks.db"), { type: "A", data: [REMOTE] });
   assert.deepEqual(await node.resolve(LOCAL, "example.org"), { type: "unknown" });
+});
+
+Deno.test("a contained workload resolves its networks' names, and private ones only with a range", async () => {
+  for (const openRanges of [[], ["10.0.5.0/24"]]) {
+    await using dir = await tempDir();
+    await using node = await start(dir.path, { members: [WEB, DB], spec: { dns: [OUTSIDE] }, openRanges });
+    const forward = { type: "forward", servers: ["192.0.2.54"] }, hasRange = openRanges.length > 0;
+    node.names.set({ servers: forward.servers });
+    assert.deepEqual(await node.resolve(LOCAL, "tasks.db"), { type: "A", data: [REMOTE] });
+    assert.deepEqual(await node.resolve(LOCAL, "nas.lan"), hasRange ? forward : { type: "unknown" });
+    assert.deepEqual(await node.resolve(LOCAL, "example.org"), {
+      ...forward,
+      ...!hasRange && { isPublicOnly: true },
+    });
+  }
 });
 
 Deno.test("an internet-only workload resolves no name of the cluster or a local network", async () => {
