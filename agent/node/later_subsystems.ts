@@ -59,6 +59,7 @@ export class LaterSubsystems {
   cluster?: LaterCluster;
   apps?: LaterApps;
   storage?: LaterStorage;
+  scopeRoom?: StorageSubsystem["scopeDisks"];
   #workers?: SchedulingSubsystem["workers"];
   discovery?: PrivateNetworks;
   api?: Promise<Api>;
@@ -84,6 +85,7 @@ export class LaterSubsystems {
   ): void {
     const { store } = apps;
     this.#workers = workers;
+    this.scopeRoom = storage.scopeDisks;
     this.cluster = {
       conditions: () => cluster.core.barringConditions,
       addressSupply: () => cluster.subnets.supply,

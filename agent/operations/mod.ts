@@ -181,6 +181,7 @@ export function openOperations(
   );
   const { copyFiles } = options.storage;
   const check = stack.add(openCheck({
+    scopeDisks: options.storage.scopeDisks,
     ports,
     trial,
     settings,

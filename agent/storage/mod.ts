@@ -50,6 +50,7 @@ import type { Registers } from "./volumes/registers.ts";
 import { isAliveVoter, VolumeMembers } from "./volumes/volume_members.ts";
 import type { ClusterVolumesOptions } from "./volumes/volume_service.ts";
 import { WriteLossLog } from "./volumes/write_loss_log.ts";
+import { ScopeDisks, type ScopeDisksOptions } from "./scope_disks/mod.ts";
 
 export interface LocalStorageOptions {
   fence: Fence;
@@ -158,6 +159,7 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
       & ManagedDirectoriesOptions["apps"]
       & ShareImagesOptions["apps"]
       & ReadDirectoriesOptions["apps"]
+      & ScopeDisksOptions["apps"]
       & { directories: { managed: ClusterVolumesOptions["coveredFolders"] } };
     requiredImages(core: ClusterCore): Promise<RequiredImages>;
   };
@@ -176,6 +178,7 @@ export interface StorageSubsystem extends LocalStorage, StorageRecords {
   groups: VolumeGroups;
   platforms: ImagePlatforms;
   garbage: ImageGarbage;
+  scopeDisks: ScopeDisks;
   /**
    * Returns the names of this node's mirrored volumes that accept no writes because the disk or the runtime
    * is failing.
@@ -289,7 +292,22 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
       log,
     }),
   );
+  const scopeDisks = stack.add(
+    new ScopeDisks({
+      nodeId,
+      engine,
+      manager,
+      apps,
+      records,
+      volumeRecords,
+      core,
+      network,
+      signal: cluster.signal,
+      log,
+    }),
+  );
   stack.add(serveVolumes({
+    scopeDisks,
     nodeId,
     nodeName,
     manager,
@@ -319,6 +337,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     failedVolumes: mirrors.failedVolumes,
     outdatedVolumes: mirrors.outdatedVolumes,
     groups: mirrors.groups,
+    scopeDisks,
     garbage: sharedImages.garbage,
     platforms: new ImagePlatforms({ core, images, signal: cluster.signal }),
     async prepareJoin() {

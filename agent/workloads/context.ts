@@ -19,6 +19,7 @@ import { isVm } from "../spec/vm.ts";
 import type { ServiceGroup } from "../spec/service_groups.ts";
 import { AdmissionLedger, type AdmissionPolicies, type Capacity, type NodeDevices } from "./admission.ts";
 import type { DependencyLookup } from "./boot_order.ts";
+import type { ScopeRoom } from "./disk_watch.ts";
 import { HealthChecks } from "./health/mod.ts";
 import { FreeMemory } from "./free_memory.ts";
 import { encodeLabels, encodeState, type LabelCipher } from "./labels.ts";
@@ -107,6 +108,7 @@ export interface HigherSubsystems {
   readonly apps?: WorkloadApps;
   /** Throws `unavailable` if a workload is a single worker that another node may be running. Waits for the cluster. */
   readonly requireLease?: (workload: Workload, signal: AbortSignal) => Promise<void>;
+  readonly scopeRoom?: ScopeRoom;
   readonly discovery?: { readonly directory: { ownersOf(address: string): string[] } };
   readonly storage?: {
     /** Throws `precondition` if the image of a request is not for this node's CPU. */

@@ -63,7 +63,22 @@ const KEPT_FACTOR = 1.5;
  */
 const FREEING_MS = 10_000;
 
+/** How much a workload or volume may still grow while its scope stores too much, in bytes. */
+export const SCOPE_STEP_BYTES = 16 << 20;
+/** The fraction of the reserve that stays, however much space scopes hold beyond their bounds. */
+const LEAST_RESERVE = 1 / 4;
+
 const NEVER = { atMs: -Infinity, tookMs: 0, hasFailed: false };
+
+/** The bounds on the disk space of scopes. Implemented in agent/storage/scope_disks/. */
+export interface ScopeRoom {
+  /** How much this node stores for scopes beyond their bounds. */
+  readonly excessBytes: number;
+  /**
+   * Throws `exhausted` if a new workload's own disk does not fit, or if its scope has kept growing after a stop.
+   */
+  requireStart(workload: Workload): Promise<void>;
+}
 
 export interface DiskWatchOptions {
   /** Fraction of the bytes and inodes of a disk that workloads must leave free; 0 for no check. */
@@ -173,7 +188,10 @@ export class DiskWatch implements AsyncDisposable {
     const resultCount = this.#results.length;
     const levels = await engine.diskLevels();
     const workloads = this.#activity();
-    const watched = this.#watched ??= watchedOf(levels, this.#options.reserve);
+    const watched = this.#watched ??= watchedOf(
+      levels,
+      (resource, total) => this.#reserveOf(resource, total),
+    );
     for (const { disk, resource, guard } of watched) {
       const { free, total } = levels[disk]!;
       guard.observe({ free: free[resource], total: total[resource] }, { nowMs: steadyMs(), workloads });
@@ -204,6 +222,13 @@ export class DiskWatch implements AsyncDisposable {
     }
     for (const { id, usage } of results) if (usage !== undefined) this.#checkVolumes(id, usage.volumes);
     await this.#warn();
+  }
+
+  /** What scopes hold beyond their bounds comes out of the reserve, so that no neighbor is stopped for it. */
+  #reserveOf(resource: keyof DiskAmount, total: number): number {
+    const reserve = reserveOf(resource, { total, share: this.#options.reserve });
+    const excess = resource === "bytes" ? this.#context.options.later.scopeRoom?.excessBytes ?? 0 : 0;
+    return Math.max(LEAST_RESERVE * reserve, reserve - excess);
   }
 
   /**
@@ -288,12 +313,17 @@ export class DiskWatch implements AsyncDisposable {
         usage.volumes.inodes > 0 &&
         usage.volumes[resource] + guard.lostSince(id) > limit[resource]
       );
-    if (last.hasFailed || mayExceed || urgencies.includes("soon")) {
+    const room = Math.max(SCOPE_STEP_BYTES, workload.scopeRoomBytes ?? Infinity);
+    const mayExceedScope = this.#watched!.some(({ resource, guard }) =>
+      resource === "bytes" && guard.lostSince(id) > room
+    );
+    if (last.hasFailed || mayExceed || mayExceedScope || urgencies.includes("soon")) {
       return elapsedMs >= Math.max(DISK_POLL_MS, FAST_FACTOR * last.tookMs);
     }
     if (!this.#hasStarted || workload.phase !== "running" && version === workload.version) return false;
     const ageMs = this.#context.options.nowMs() - workload.record.startedAtMs;
-    const intervalMs = Math.max(LIMITED_INTERVAL_MS, limit ? 0 : Math.min(ageMs / 2, IDLE_INTERVAL_MS));
+    const isLimited = limit !== undefined || room < Infinity;
+    const intervalMs = Math.max(LIMITED_INTERVAL_MS, isLimited ? 0 : Math.min(ageMs / 2, IDLE_INTERVAL_MS));
     return elapsedMs >=
       Math.max(intervalMs, SLOW_FACTOR * last.tookMs * (last.tookMs >= LONG_MS ? longCount : 1));
   }
@@ -415,20 +445,23 @@ export class DiskWatch implements AsyncDisposable {
   }
 }
 
-function watchedOf(levels: DiskLevels, share: number): Watched[] {
+function watchedOf(
+  levels: DiskLevels,
+  reserve: (resource: keyof DiskAmount, total: number) => number,
+): Watched[] {
   return (["data", "layers", "volumes"] as const).filter((disk) => levels[disk] !== undefined).flatMap((
     disk,
   ) =>
     RESOURCES.map((resource) => ({
       disk,
       resource,
-      guard: new DiskGuard((total) => reserveOf(resource, { total, share })),
+      guard: new DiskGuard((total) => reserve(resource, total)),
     }))
   );
 }
 
 /** Returns the part of a workload's usage that is on one of the node's file systems. */
-function usageOn(disk: keyof DiskLevels, { usage, levels }: { usage: DiskUsage; levels: DiskLevels }) {
+export function usageOn(disk: keyof DiskLevels, { usage, levels }: { usage: DiskUsage; levels: DiskLevels }) {
   const parts = [["data", usage.other], ["layers", usage.layer], ["volumes", usage.volumes]] as const;
   return sumOf(
     ...parts.filter(([name]) => (name in levels ? name : "data") === disk).map(([, part]) => part),

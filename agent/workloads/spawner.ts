@@ -239,6 +239,8 @@ async function createAndRoute(
   using scope = new AbortScope([workload.abort.signal, context.closing.signal, options.signal]);
   const { signal } = scope;
   if (isMovableWriter(record.request)) await context.shareWriters().announce(workload, signal);
+  // A later generation is a failover or a move, which disk limits never refuse.
+  if (record.generation === 1) await context.options.later.scopeRoom?.requireStart(workload);
   await context.options.later.requireLease?.(workload, signal);
   const secrets = await context.openSecrets(workload, signal);
   await using _ports = await reservePorts(context, spec);

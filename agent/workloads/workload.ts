@@ -138,6 +138,8 @@ export class Workload {
   diskWarning?: string;
   /** The latest measurement of the workload's files and volumes; absent before the first. */
   diskUsage?: DiskUsage;
+  /** How much more the workload's scope may store; absent if nothing bounds it. */
+  scopeRoomBytes?: number;
   /** Whether the workload has tried to change something through Docker's socket since the agent started. */
   hasWrittenToSocket = false;
   /** Whether the workload runs only while this node holds its lease; see agent/scheduling/workers/mod.ts. */

@@ -53,6 +53,7 @@ const OF_NODES = [
   "SuccessorService",
   "TransferService",
   "LossPeerService",
+  "ScopeDiskService",
   "ConnectivityPeerService",
 ]
   .map((name) => `hypercore.v1.${name}`);

@@ -10,6 +10,7 @@ import { MAX_SCHEDULES } from "../../scheduling/cron/schedule_service.ts";
 import type { LimitUse } from "../../spec/limits.ts";
 import { SECRET_PREFIX } from "../../spec/secrets.ts";
 import type { CopyFiles } from "../../storage/mirrors/copy_files.ts";
+import type { ScopeDisks } from "../../storage/scope_disks/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 
 /** The components of a node that have limited resources. */
@@ -17,6 +18,7 @@ export interface LimitSources {
   manager: Pick<WorkloadManager, "limits" | "usage">;
   subnets: Pick<Subnets, "limits">;
   copyFiles: Pick<CopyFiles, "portUse">;
+  scopeDisks: Pick<ScopeDisks, "limitUses">;
   apps: Pick<AppStore, "names">;
   schedules: Pick<ScheduleRecords, "list">;
   records: Pick<RecordStore, "list">;
@@ -37,6 +39,7 @@ export async function limitUses(sources: LimitSources): Promise<LimitUse[]> {
     ...kernel,
     await copyFiles.portUse(),
     ...subnets.limits,
+    ...await sources.scopeDisks.limitUses(),
     counted("applications", apps.names.size, MAX_APPLICATIONS),
     counted("secrets", records.list(SECRET_PREFIX).length, MAX_SECRETS),
     counted("schedules", schedules.list().length, MAX_SCHEDULES),

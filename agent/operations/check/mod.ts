@@ -55,6 +55,7 @@ import { ProbedFindings } from "./list/probed_findings.ts";
 import { Snapshots } from "./snapshots.ts";
 import { storeLimits } from "./store_limits.ts";
 import type { CopyFiles } from "../../storage/mirrors/copy_files.ts";
+import type { ScopeDisks } from "../../storage/scope_disks/mod.ts";
 import type { ContainerTrial } from "../trial/mod.ts";
 import { checkedApplication, type CheckMethods, checkMethods, withoutRules } from "./check_service.ts";
 import { probeNode, type ProbeOptions } from "./own_probe.ts";
@@ -76,6 +77,7 @@ export interface CheckOptions {
   images: Images;
   manager: WorkloadManager;
   copyFiles: CopyFiles;
+  scopeDisks: ScopeDisks;
   registers: Registers;
   restic: Restic;
   trial: ContainerTrial;

@@ -16,7 +16,7 @@ import {
 import type { AppStore } from "../../apps/store/app_store.ts";
 import { isForVisitors } from "../../../runtime/network/foreign_firewalls/visitors.ts";
 import type { Records } from "../../cluster/records/records.ts";
-import { containmentFindings } from "./core/containment_findings.ts";
+import { scopeFindings } from "./core/scope_findings.ts";
 import { degradedFindings, downFindings, withDown } from "./core/down_findings.ts";
 import { type DomainAddresses, ingressFindings } from "./core/ingress_findings.ts";
 import { compareFindings, type Finding } from "./core/finding.ts";
@@ -145,7 +145,7 @@ export const RULES: readonly Rule[] = [
   { find: ({ sources }) => quarantineFindings(sources.unconfirmed.list()), scopes: CLUSTER_WIDE },
   { find: ({ snapshot, domains = [] }) => ingressFindings(snapshot, domains), scopes: CLUSTER_WIDE },
   { find: ({ sources }) => settingFindings(sources.settings.differing()), scopes: CLUSTER_WIDE },
-  { find: ({ sources }) => containmentFindings(sources.records), scopes: ["cluster"] },
+  { find: ({ sources }) => scopeFindings(sources.records), scopes: ["cluster"] },
   { find: ({ sources }) => openAccessFindings(sources.insecure), scopes: CLUSTER_WIDE },
 ];
 

@@ -57,7 +57,9 @@ Deno.test("a scope loads only under the names of its builds", async () => {
 });
 
 Deno.test("the built images of a scope are limited, and evict no others", async () => {
-  for (const node of [{ names: built("shop", MAX_SCOPE_IMAGES) }, { names: built("shop", 1), hasShare: false }]) {
+  for (
+    const node of [{ names: built("shop", MAX_SCOPE_IMAGES) }, { names: built("shop", 1), hasShare: false }]
+  ) {
     await loader(node)("hypercore.internal/shop/s0");
     await assert.rejects(loader(node)("hypercore.internal/shop/new"), { code: "exhausted" });
   }

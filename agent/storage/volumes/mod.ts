@@ -111,8 +111,7 @@ export async function openRegisters(
 export function serveVolumes(
   options: LocalVolumesOptions & ClusterVolumesOptions & DirectoryCopiesOptions,
 ): Feature {
-  const { nodeId, nodeName, manager, volumes, volumeRecords, core } = options;
-  const local = localVolumes({ nodeId, nodeName, core, manager, volumes, volumeRecords });
+  const local = localVolumes(options);
   const all = clusterVolumes(local, options);
   const transfer: AccessRule = { role: "operate", recorded: { fields: ["name", "node"], isSession: true } };
   return {

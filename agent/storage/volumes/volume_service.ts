@@ -18,7 +18,7 @@ import { Slots } from "../../../runtime/lib/locks.ts";
 import { unpackFiles, volumeSizes } from "../../../runtime/volumes/file_tools.ts";
 import { isAnonymous, isOfSlot, workloadOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import type { VolumeFilter } from "../../../runtime/volumes/mod.ts";
-import { isVolumeName } from "../../../runtime/volumes/names.ts";
+import { isVolumeName, ownerOfResource } from "../../../runtime/volumes/names.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { releasing } from "../../cluster/state/locks.ts";
@@ -27,6 +27,7 @@ import { takeStart, withFirst } from "../../rpc/first_message.ts";
 import { forwarded, principalOf, slotHolder } from "../../rpc/principal.ts";
 import { MOUNT_AND_EMPTY } from "./managed_directory_volumes.ts";
 import { checkNewVolumeName, checkVolumeRole } from "./managed_directory_access.ts";
+import type { ScopeDisks } from "../scope_disks/mod.ts";
 import type { ListedVolume, MirrorStatus } from "../../workloads/volume_provider.ts";
 import {
   capacityOf,
@@ -83,6 +84,7 @@ export interface LocalVolumesOptions {
     | "store"
   >;
   volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers">;
+  scopeDisks: Pick<ScopeDisks, "limit">;
 }
 
 /** Returns the volume service for calls from other nodes. It handles only this node's volumes. */
@@ -406,7 +408,7 @@ const CHECK_BYTES = 32 << 20;
 type Archives = Pick<ServiceImpl<typeof VolumeService>, "export" | "import">;
 
 /** Returns the methods that export and import volumes of this node. */
-function localArchives({ nodeName, manager, volumes }: LocalVolumesOptions): Archives {
+function localArchives({ nodeName, manager, volumes, scopeDisks }: LocalVolumesOptions): Archives {
   const slots = new Slots("volume archives", MAX_ARCHIVES);
   const exports = new VolumeExports({ manager, volumes });
   return {
@@ -424,7 +426,8 @@ function localArchives({ nodeName, manager, volumes }: LocalVolumesOptions): Arc
         const path = `${dir}/data`;
         await Deno.mkdir(path, { mode: 0o755 });
         using operation = volumes.operations.begin(name, { kind: "import" });
-        const data = withFreeSpace(counted(dataOf(rest), operation.report), () => volumes.requireSpace([]));
+        const archive = scopeDisks.limit(dataOf(rest), ownerOfResource(name));
+        const data = withFreeSpace(counted(archive, operation.report), () => volumes.requireSpace([]));
         await unpackFiles(path, data, signal).catch((cause) => {
           throw refusal("import", name, reasonOf(cause));
         });

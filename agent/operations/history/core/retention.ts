@@ -55,7 +55,10 @@ export function keptEvents(
  * Returns the incidents to keep, oldest first: all ongoing incidents, and an equal share of finished
  * incidents for each scope, and for each application outside of scopes.
  */
-export function keptIncidents(incidents: readonly StoredIncident[], { nowMs, scopeOf }: Retention): StoredIncident[] {
+export function keptIncidents(
+  incidents: readonly StoredIncident[],
+  { nowMs, scopeOf }: Retention,
+): StoredIncident[] {
   const sorted = incidents.toSorted((a, b) => a.startedAtMs - b.startedAtMs);
   // Delete incidents by age only when there are too many of them. Otherwise, an agent that starts with its
   // clock far ahead would delete all incidents as too old.
