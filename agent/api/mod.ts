@@ -40,6 +40,7 @@ import { type ApiCertificate, apiCertificate, ApiKey } from "./tls/own_certifica
 import { lockToken } from "./token.ts";
 import type { PolicyGate } from "../trust/policy/gate.ts";
 import { ApiTokens, openTokens, type Tokens } from "./tokens/mod.ts";
+import type { ScopeDisks } from "../storage/scope_disks/mod.ts";
 
 /**
  * Opens the audit log. It is opened first and closed last, because the other subsystems write to it until
@@ -52,17 +53,19 @@ export async function openAudit({ config, stack, log }: NodeContext): Promise<Au
 /** Opens the API tokens, and the service that reads the audit logs of all nodes. */
 export function openAccess(
   { config: { nodeName }, stack, log }: NodeContext,
-  { cluster, policies, scheduling, audit }: {
+  { cluster, policies, scheduling, scopeDisks, audit }: {
     cluster: ClusterSubsystem;
     policies: PolicyGate;
     scheduling: SchedulingSubsystem;
+    scopeDisks: ScopeDisks;
     audit: AuditLog;
   },
 ): Tokens {
   const { core, view, network } = cluster;
   stack.add(serveAudit({ nodeName, audit, core, view, network }));
   const apis = () => stack.features.flatMap(({ clientApis = [] }) => clientApis);
-  return stack.add(openTokens({ cluster, limits: scheduling.placement.limits, policies, apis, log }));
+  const { limits } = scheduling.placement;
+  return stack.add(openTokens({ cluster, limits, scopeDisks, policies, apis, log }));
 }
 
 /** Starts serving calls from other nodes. All features must have been opened before. */

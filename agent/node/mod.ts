@@ -262,7 +262,8 @@ export async function startNode(
       apps: desired.apps,
     }),
   );
-  const tokens = openAccess(node, { cluster, policies: trust.policies.gate, scheduling, audit });
+  const { scopeDisks } = storage;
+  const tokens = openAccess(node, { cluster, policies: trust.policies.gate, scheduling, scopeDisks, audit });
   const subsystems: ClusterSubsystems = { cluster, network, storage, scheduling, apps, operations };
   later.open(subsystems);
 

@@ -46,7 +46,7 @@ export interface Tokens extends Feature {
 
 /** Opens the store of API tokens and the `TokenService`. */
 export function openTokens(
-  options: Pick<TokenServiceOptions, "cluster" | "limits" | "policies" | "apis"> & { log: Log },
+  options: Omit<TokenServiceOptions, "tokens" | "key"> & { log: Log },
 ): Tokens {
   const { cluster, cluster: { records, core, signal }, log } = options;
   const tokens = new ApiTokens(records, Date.now, core);

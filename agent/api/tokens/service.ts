@@ -11,6 +11,7 @@ import type { ClientApi } from "../../rpc/access.ts";
 import { askNodes } from "../../rpc/ask_nodes.ts";
 import { clientName, principalOf } from "../../rpc/principal.ts";
 import type { ScopeLimits } from "../../scheduling/placement/scope_limits.ts";
+import type { ScopeDisks } from "../../storage/scope_disks/mod.ts";
 import type { PolicyGate } from "../../trust/policy/gate.ts";
 import { missingRight } from "../guard.ts";
 import { accessTable } from "../interceptors.ts";
@@ -27,6 +28,7 @@ export interface TokenServiceOptions {
   key: Pick<ApiKey, "pin" | "replace">;
   cluster: Pick<ClusterSubsystem, "core" | "records" | "recordSync" | "network" | "locks" | "signal">;
   limits: Pick<ScopeLimits, "used">;
+  scopeDisks: Pick<ScopeDisks, "usedBytes">;
   policies: Pick<PolicyGate, "ownPolicy" | "effective">;
   /** Returns all services for clients. They are known only once the node has started. */
   apis: () => readonly ClientApi[];
@@ -34,7 +36,7 @@ export interface TokenServiceOptions {
 
 /** Returns the service that manages API tokens. */
 export function tokenService(
-  { tokens, key, cluster, limits, policies, apis }: TokenServiceOptions,
+  { tokens, key, cluster, limits, scopeDisks, policies, apis }: TokenServiceOptions,
 ): ServiceImpl<typeof TokenService> {
   /** Throws if a scope's policy is invalid, or cannot be combined with the cluster's. */
   const checkPolicy = async ({ policy: policyJson = "" }: { policy?: string }): Promise<void> =>
@@ -67,7 +69,7 @@ export function tokenService(
       );
       return { ...updated, unconfirmedNodes };
     },
-    show(_request, context) {
+    async show(_request, context) {
       const principal = principalOf(context)!;
       const { name, role, scope } = principal;
       const methods = [...accessTable(apis())].flatMap(([method, rule]) =>
@@ -76,7 +78,8 @@ export function tokenService(
       const token = tokens.find(name) ?? { name, role };
       if (scope === undefined) return { token, methods };
       const { milliCpus, memoryBytes, replicas } = limits.used(scope);
-      const used = { cpus: milliCpus / 1000, memoryBytes: BigInt(memoryBytes), replicas };
+      const diskBytes = BigInt(await scopeDisks.usedBytes(scope));
+      const used = { cpus: milliCpus / 1000, memoryBytes: BigInt(memoryBytes), replicas, diskBytes };
       const rules = tokens.rulesOf(scope);
       return { token, used, limits: rules?.limits ?? {}, rules, methods };
     },
