@@ -11,7 +11,7 @@ import { countOf } from "../../../runtime/lib/wording/amounts.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { formatBytes } from "../../../runtime/lib/wording/progress_text.ts";
 import { connectApi } from "../../client/mod.ts";
-import { UsageError } from "../../exit.ts";
+import { actionError, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { parsePolicyFile } from "../../options/policy_file.ts";
@@ -96,6 +96,7 @@ export async function tokenCreate(
   }
   await io.out(options.json ? `${JSON.stringify({ name, token })}\n` : `${token}\n`);
   await warnOfUnconfirmed(unconfirmedNodes, io);
+  requireApplied(rules, options);
   await printDone(`Created the token "${name}". Save it now: it cannot be shown again.`, io, options);
 }
 
@@ -126,6 +127,7 @@ export async function tokenUpdate(
   const api = connectApi(options, io);
   const { token, rules, unconfirmedNodes } = await api.client(TokenService)
     .update({ name, scope, limits, ...change }).catch(api.failure(`Cannot update ${subject}`));
+  requireApplied(rules, options);
   const shown = described(token, rules);
   await io.out(options.json ? `${JSON.stringify(shown, null, 2)}\n` : formatAttributes(attributesOf(shown)));
   await warnOfUnconfirmed(unconfirmedNodes, io);
@@ -205,6 +207,17 @@ async function rulesOf(
   return { limits, isContained: contained, policy, isSuspended: suspend };
 }
 
+/** Throws if an agent of release 0.6.0 has ignored a restriction. Its responses have no rules. */
+function requireApplied(
+  rules: ScopeRules | undefined,
+  { disk, contained, policy = "none", suspend }: RightOptions,
+): void {
+  if (rules !== undefined || !(disk || contained || policy !== "none" || suspend)) return;
+  const reason =
+    "the agent runs an older release, and has ignored --disk, --contained, --policy and --suspend; upgrade all nodes, and run token update";
+  throw actionError("Cannot restrict the scope", reason);
+}
+
 /** Returns what the creator of a token should know about the rules of its scope. */
 function notesOn(
   rules: ScopeRules,
@@ -217,7 +230,7 @@ function notesOn(
   }
   return [
     rules.isContained && rules.privateRanges.length === 0 &&
-    `the workloads that this token creates reach no private address outside the scope's own networks; allow some with "${update} --private-range CIDR"`,
+    `the workloads that the scope's tokens create reach no private address outside the scope's own networks; allow some with "${update} --private-range CIDR"`,
     rules.hasDiskShare &&
     "on a disk that is three quarters full, the scope may use half of the space that others have left; --disk sets a limit instead",
     !rules.isContained && contained === undefined &&
