@@ -12,9 +12,11 @@ import {
   SavedClusterSchema,
   type SavedImage,
   type SavedRecord,
+  type SavedVolume,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { ScheduleRecordSchema } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { ScopeRulesSchema, TokenRecordSchema } from "../../../proto/gen/hypercore/v1/token_pb.ts";
+import { workloadOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import { isNamedAfter, ownerOfResource, setAsideFrom } from "../../../runtime/volumes/names.ts";
 import { isScheduleOf } from "../../apps/inventory/other_users.ts";
 import { SCOPE_PREFIX } from "../../cluster/secrets/scope_records.ts";
@@ -23,7 +25,7 @@ import { scopeContains, scopeCovers } from "../../spec/scope_names.ts";
 import { secretNameOf } from "../../spec/secrets.ts";
 import { repositoryIn } from "../../storage/images/built_images.ts";
 import { applicationOf } from "./saved_records.ts";
-import { backupsIn, tagOf } from "./snapshots.ts";
+import { backupsIn, compareLabels, type Snapshot, tagOf } from "./snapshots.ts";
 import type { TargetRepository } from "./target_repository.ts";
 
 /** Which of an application's data to delete from the offsite backups. */
@@ -38,14 +40,16 @@ export type Deletion =
 export type DeleteApplication = (deletion: Deletion, signal: AbortSignal) => Promise<void>;
 
 /** Deletes the volumes and records of an application from a target, and frees their space. Can be repeated after an interruption. */
-export async function deleteFromBackups(repository: TargetRepository, deletion: Deletion): Promise<void> {
+export async function deleteFromBackups(repository: TargetRepository, asked: Deletion): Promise<void> {
   const snapshots = await repository.list();
+  const volumeIds = [...asked.volumeIds, ...await volumesOfWorkloads(repository, { snapshots, asked })];
+  const deletion = { ...asked, volumeIds };
   const deleted = snapshots.filter((snapshot) =>
     isDeletedVolume({ id: tagOf(snapshot, "id") ?? "", name: tagOf(snapshot, "volume") ?? "" }, deletion)
   );
   const deletedIds = new Set(deleted.map((snapshot) => tagOf(snapshot, "id")));
   const replaced: string[] = [];
-  const [formerImages, keptImages] = [new Set<string>(), new Set<string>()];
+  const keptImages = new Set<string>();
   // Each backup has a snapshot that describes it, which must be rewritten without the deleted data. If an
   // earlier deletion was interrupted, a backup has two descriptions with the same label: the old one and the
   // rewritten one. So group them by label. Writing a third would count as an additional backup, and make the
@@ -55,7 +59,6 @@ export async function deleteFromBackups(repository: TargetRepository, deletion: 
     for (const { id } of backups) {
       const before = await repository.readCluster(id);
       const after = withoutDeleted(before, deletion);
-      for (const { snapshot } of before.images) formerImages.add(snapshot);
       for (const { snapshot } of after.images) keptImages.add(snapshot);
       if (!equals(SavedClusterSchema, before, after)) outdated.push({ id, after });
     }
@@ -72,9 +75,42 @@ export async function deleteFromBackups(repository: TargetRepository, deletion: 
   // Remove the backups' old manifests before the application's volume snapshots, so that an interruption
   // leaves no backup that lists missing volumes.
   await repository.forget(replaced);
-  const deletedImages = snapshots.filter(({ id }) => formerImages.has(id) && !keptImages.has(id));
+  // After an interruption, no description says whose an image was. So delete all images that none lists.
+  const deletedImages = deletion.scope
+    ? finishedImages(snapshots).filter(({ id }) => !keptImages.has(id))
+    : [];
   await repository.forget([...deleted, ...deletedImages].map(({ id }) => id));
   await repository.prune();
+}
+
+/**
+ * Returns the ids of the volumes that are named after a single workload of the deleted scope. Once the workload is
+ * removed, only the backups know whose they are.
+ */
+async function volumesOfWorkloads(
+  repository: TargetRepository,
+  { snapshots, asked: { scope, keptVolumes } }: { snapshots: readonly Snapshot[]; asked: Deletion },
+): Promise<string[]> {
+  if (!scope) return [];
+  const workloadIds = new Set<string | undefined>();
+  const volumes: SavedVolume[] = [];
+  for (const backup of backupsIn(snapshots)) {
+    const saved = await repository.readCluster(backup.id);
+    for (const { id, request } of saved.workloads) {
+      if (scopeCovers(scope, request?.name ?? "")) workloadIds.add(id);
+    }
+    volumes.push(...saved.volumes);
+  }
+  return volumes.filter(({ name }) => workloadIds.has(workloadOfVolume(name)) && !keptVolumes.includes(name))
+    .map(({ id }) => id);
+}
+
+/** Returns the snapshots of images, except those that a backup in progress may have uploaded. */
+function finishedImages(snapshots: readonly Snapshot[]): Snapshot[] {
+  const newest = backupsIn(snapshots).at(-1)?.label ?? "";
+  return snapshots.filter((each) =>
+    tagOf(each, "image") !== undefined && compareLabels(tagOf(each, "backup") ?? "", newest) <= 0
+  );
 }
 
 function withoutDeleted(saved: SavedCluster, deletion: Deletion): SavedCluster {

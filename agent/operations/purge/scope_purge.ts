@@ -8,7 +8,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
-import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
+import { isOfManagedDirectory, workloadOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import { ownerOfResource } from "../../../runtime/volumes/names.ts";
 import { requireUpgraded, SCOPE_RULES_LEVEL } from "../../cluster/core/upgrades.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
@@ -192,7 +192,11 @@ export class ScopePurge {
     const keptSecrets = secrets.list().map(({ name }) => name).filter((name) =>
       scopeCovers(scope, ownerOfResource(name))
     );
-    const kept = { keptVolumes: [], keptSecrets, keptRepositories: buildsOf(scope, this.#options).used };
+    const keptVolumes = [...saved.values()].filter((volume) =>
+      workloadOfVolume(volume.name) !== undefined &&
+      (registers.records.get(volume.id)?.holder || usersOf(volume).length > 0)
+    ).map(({ name }) => name);
+    const kept = { keptVolumes, keptSecrets, keptRepositories: buildsOf(scope, this.#options).used };
     await deleteOffsite({ application: "", scope, volumeIds, ...kept }, signal);
     for (const name of names) await this.#purge(name, { offsite: true });
     // Release 0.6.0 ignores the field `scope`.
