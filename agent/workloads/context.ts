@@ -106,6 +106,8 @@ export interface WorkloadManagerOptions {
 export interface HigherSubsystems {
   readonly cluster?: WorkloadCluster;
   readonly apps?: WorkloadApps;
+  /** False until the node has joined its cluster, and so has the current records. */
+  readonly isServing?: boolean;
   /** Throws `unavailable` if a workload is a single worker that another node may be running. Waits for the cluster. */
   readonly requireLease?: (workload: Workload, signal: AbortSignal) => Promise<void>;
   readonly scopeRoom?: ScopeRoom;

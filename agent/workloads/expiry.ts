@@ -10,6 +10,8 @@ import type { Workload } from "./workload.ts";
  * nor a suspended machine.
  */
 const MAX_WAIT_MS = 10_000;
+/** How often to check whether the node has joined its cluster, in milliseconds. */
+const JOIN_POLL_MS = 500;
 
 /**
  * Removes this node's workloads when their time to live has passed, whatever their phase.
@@ -21,6 +23,8 @@ export class Expiry implements Disposable {
   readonly #context: WorkloadContext;
   /** Functions that cancel the timers for the workloads' times to live, by workload id. */
   readonly #timers = new Map<string, () => void>();
+  /** The workloads that get a new time to live when the suspension of their scope is lifted. */
+  readonly #suspended = new WeakSet<Workload>();
 
   constructor(context: WorkloadContext) {
     this.#context = context;
@@ -29,13 +33,15 @@ export class Expiry implements Disposable {
 
   /** Sets the timer of a workload that has a time to live. */
   follow(workload: Workload): void {
-    const { closing, workloads, options: { nowMs, setTimer } } = this.#context;
+    const { closing, workloads, options: { nowMs, setTimer, later } } = this.#context;
     const { id, record, phase } = workload;
     const leftMs = msUntilExpiry(record.request, nowMs());
     if (leftMs === Infinity || workloads.get(id) !== workload) return;
     this.forget(id);
     if (phase === "stopping" || closing.signal.aborted) return;
-    const delayMs = this.#isKept(workload) ? MAX_WAIT_MS : Math.max(0, Math.min(leftMs, MAX_WAIT_MS));
+    const keptMs = later.isServing === false ? JOIN_POLL_MS : MAX_WAIT_MS;
+    const delayMs = this.#isKept(workload) ? keptMs : Math.max(0, Math.min(leftMs, MAX_WAIT_MS));
+    if (this.#isInSuspendedScope(workload)) this.#suspended.add(workload);
     this.#timers.set(id, setTimer(() => this.#check(workload), delayMs));
   }
 
@@ -44,21 +50,35 @@ export class Expiry implements Disposable {
     this.#timers.delete(id);
   }
 
-  /** A suspension keeps a workload's files, and gives the workload a new time to live when it is lifted. */
+  /** A suspension keeps a workload's files. A node knows all suspensions only once it has joined its cluster. */
   #isKept(workload: Workload): boolean {
-    const { isSuspended, request } = workload.record;
-    return isArriving(workload) || isSuspended ||
-      this.#context.options.policies.suspendedScope(request) !== undefined;
+    return isArriving(workload) || workload.record.isSuspended ||
+      this.#context.options.later.isServing === false || this.#isInSuspendedScope(workload);
+  }
+
+  #isInSuspendedScope({ record }: Workload): boolean {
+    return this.#context.options.policies.suspendedScope(record.request) !== undefined;
   }
 
   #check(workload: Workload): void {
     const context = this.#context;
     const { id, record } = workload;
+    if (this.#suspended.has(workload) && !this.#isKept(workload)) {
+      return context.background("cannot store a new time to live", id, () => this.beginAnew(workload));
+    }
     const isDue = msUntilExpiry(record.request, context.options.nowMs()) <= 0 && !this.#isKept(workload);
     if (!isDue) return this.follow(workload);
     context.options.log.info("the time to live of a workload has passed", { id });
     workload.record = { ...record, notice: EXPIRED };
     context.background("cannot remove an expired workload yet", id, () => stopWorkload(context, workload));
+  }
+
+  /** Gives a workload its whole time to live again, after a suspension. */
+  async beginAnew(workload: Workload): Promise<void> {
+    const { ttlSeconds } = workload.record.request;
+    this.#suspended.delete(workload);
+    if (ttlSeconds === 0) return;
+    await this.extendUntil(workload, Math.round(this.#context.options.nowMs()) + ttlSeconds * 1000);
   }
 
   /**

@@ -17,7 +17,7 @@ const MAX_GRACE_MS = 30_000;
 
 export class ScopeSuspension {
   readonly #context: WorkloadContext;
-  readonly #parts: { supervisor: Pick<Supervisor, "fail">; expiry: Pick<Expiry, "extendUntil"> };
+  readonly #parts: { supervisor: Pick<Supervisor, "fail">; expiry: Pick<Expiry, "beginAnew"> };
   /** The workloads whose stop or start is in progress. */
   readonly #changing = new Set<Workload>();
 
@@ -59,8 +59,8 @@ export class ScopeSuspension {
   };
 
   readonly #start = async (workload: Workload): Promise<void> => {
-    const { workloads, options: { later, nowMs } } = this.#context;
-    const { spec: { replica }, record: { request: { ttlSeconds } } } = workload;
+    const { workloads, options: { later } } = this.#context;
+    const { replica } = workload.spec;
     const dependencies = (replica && later.apps?.dependenciesOf(replica)) ?? [];
     const others = Array.from(workloads.values(), ({ spec, phase, health, isBooting, record }) => ({
       spec,
@@ -69,9 +69,7 @@ export class ScopeSuspension {
       isBooting: isBooting || record.isSuspended === true,
     }));
     if (pendingDependency(workload, { dependencies, workloads: others }) !== undefined) return;
-    if (ttlSeconds > 0) {
-      await this.#parts.expiry.extendUntil(workload, Math.round(nowMs()) + ttlSeconds * 1000);
-    }
+    await this.#parts.expiry.beginAnew(workload);
     try {
       await restartWorkload(this.#context, workload);
     } catch (error) {

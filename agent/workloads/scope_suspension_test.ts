@@ -91,3 +91,44 @@ Deno.test("after a suspension, a workload says why it waits for capacity", async
   await apply(manager, clock);
   assert.equal(workload.phase, "running");
 });
+
+Deno.test("after a suspension, the time to live of a workload that stays stopped begins anew", async () => {
+  const { scope, policies } = scopeOfAll();
+  const { manager, clock } = await startManager({ policies });
+  await using _manager = manager;
+  const fields = { ttlSeconds: TTL_MS / 1000, ports: {} };
+  await manager.spawn(request({ name: "box", ...fields }));
+  await manager.spawn(request({ name: "job", job: {}, ...fields }));
+  await manager.suspend("box");
+  scope.isSuspended = true;
+  await apply(manager, clock);
+  await pass(clock, 2 * TTL_MS);
+  scope.isSuspended = false;
+  await apply(manager, clock);
+  await pass(clock, 10_000);
+  await pass(clock, TTL_MS - 20_000);
+  assert.deepEqual(phases(manager), ["stopped", "failed"]);
+  await pass(clock, 20_000);
+  assert.deepEqual(phases(manager), []);
+});
+
+Deno.test("a node that returns starts or removes an expired workload only once it knows the scopes", async () => {
+  for (const isSuspended of [true, false]) {
+    const { scope, policies } = scopeOfAll();
+    const first = await startManager({ policies }), { clock, engine } = first;
+    const { id } = await first.manager.spawn(request({ name: "box", ttlSeconds: TTL_MS / 1000 }));
+    await first.manager[Symbol.asyncDispose]();
+    await engine.end(id, { graceMs: 0 });
+    clock.advance(2 * TTL_MS);
+
+    let isServing = false;
+    await using manager =
+      (await startManager({ clock, engine, policies, isServing: () => isServing })).manager;
+    for (let second = 0; second < 3; second++) await pass(clock, 1_000);
+    assert.deepEqual(phases(manager), ["backing-off"]);
+    [isServing, scope.isSuspended] = [true, isSuspended];
+    await pass(clock, 1_000);
+    await apply(manager, clock);
+    assert.deepEqual(phases(manager), isSuspended ? ["stopped"] : []);
+  }
+});

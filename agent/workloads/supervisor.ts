@@ -14,6 +14,7 @@ import { asRunOn } from "../spec/home/home_paths.ts";
 import { parseStored } from "../spec/mod.ts";
 import { joinedWorkload } from "../spec/namespaces.ts";
 import { isMovableWriter } from "../spec/shares.ts";
+import { msUntilExpiry } from "../spec/ttl.ts";
 import { listAnonymousVolumes } from "./image_volumes.ts";
 import { type Action, reconcile } from "./reconcile.ts";
 import { rejectSecondServer } from "./shared_data.ts";
@@ -313,7 +314,7 @@ export class Supervisor {
   async #restart(workload: Workload): Promise<void> {
     const { closing, options: { engine, nowMs, observe } } = this.#context;
     if (workload.phase !== "backing-off" || closing.signal.aborted || workload.abort.signal.aborted) return;
-    if (!this.#hasNetworks(workload)) return;
+    if (this.#awaitsExpiry(workload) || !this.#hasNetworks(workload)) return;
     if (!await this.#mayStart(workload)) return;
     if (this.#isReplaced(workload)) return;
     workload.skipsBackoff = false;
@@ -372,6 +373,17 @@ export class Supervisor {
     const occasion = isBooting ? "after an interruption" : `restart ${next.restarts}`;
     this.#context.emit("started", workload.id, `${occasion}${notice}`);
     await this.#context.syncRoutes();
+  }
+
+  /**
+   * Whether a workload has expired while its node was down. It then does not start, because it is removed or
+   * suspended once the node has joined its cluster. Schedules another attempt.
+   */
+  #awaitsExpiry(workload: Workload): boolean {
+    const { nowMs, setTimer } = this.#context.options;
+    if (!workload.isBooting || msUntilExpiry(workload.record.request, nowMs()) > 0) return false;
+    workload.setTimer(setTimer(() => this.#queueRestart(workload), RETRY_MS));
+    return true;
   }
 
   /**

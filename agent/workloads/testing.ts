@@ -281,6 +281,7 @@ export async function startManager(
     dependenciesOf?: WorkloadApps["dependenciesOf"];
     isRollingOut?: WorkloadApps["isRollingOut"];
     areAppsOpen?: () => boolean;
+    isServing?: () => boolean;
     areNetworksReady?: WorkloadManagerOptions["areNetworksReady"];
   } = {},
 ) {
@@ -337,6 +338,9 @@ export async function startManager(
         }),
       get apps() {
         return given.areAppsOpen?.() === false ? undefined : apps;
+      },
+      get isServing() {
+        return given.isServing?.() ?? true;
       },
       storage: { checkPlatform: done },
     },

@@ -121,6 +121,7 @@ export class ClusterCore {
       quorum: options.respawnQuorum,
       serving: this.#serving,
       hasProxy: (nodeId) => proxies.isUp(nodeId),
+      isSuspended: options.isSuspended,
       bury: (id, generation) => this.#stopped.stop(id, generation),
     });
     const unavailability = this.#unavailability = new TemporaryUnavailability({

@@ -1,4 +1,4 @@
-import { eventName } from "../../spec/replica_name.ts";
+import { eventName, type ScopedWorkload } from "../../spec/replica_name.ts";
 import type { Random } from "../../../gossip/random.ts";
 import { Rank, type WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { StateUpdate } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
@@ -58,6 +58,8 @@ export interface ClusterCoreOptions {
    * unknown.
    */
   lastProxyOf?: (nodeId: string) => { host: string; port: number } | undefined;
+  /** Returns whether a workload is in a suspended scope, and so does not expire. */
+  isSuspended?: (workload: ScopedWorkload) => boolean;
   /** Tombstones from an earlier run, serialized by `ClusterCore.tombstones`. */
   tombstones?: string;
   signer?: StateSigner;

@@ -39,6 +39,8 @@ import { ClusterCore } from "../core/cluster_core.ts";
 import type { StateSigner, StateVerifier } from "../core/contract.ts";
 import { isForeign, TAG } from "../core/tags.ts";
 import type { NodeSettings } from "../../settings/mod.ts";
+import { nameInScope } from "../../spec/replica_name.ts";
+import { scopesOf } from "../secrets/scope_records.ts";
 import { CoreDriver } from "./core_driver.ts";
 import type { DurableState } from "./durable.ts";
 import { usualHopAddress } from "../routes/hop_port.ts";
@@ -288,6 +290,7 @@ async function startCore(options: ClusterOptions, membership: SerfMember): Promi
     isJoining: (config.joins.length > 0 || durable.hadPeers) && !enrolled.isOnlyMember(nodeId),
     isOnlyMember: () => enrolled.isOnlyMember(nodeId),
     lastProxyOf: (id) => usualHopAddress(options.members.knownAddressOf(id)),
+    isSuspended: (workload) => scopesOf(records, nameInScope(workload)).some((rules) => rules.isSuspended),
     random: systemRandom(),
     nowMs: Date.now(),
     respawn: options.settings.current.respawns,

@@ -12,7 +12,7 @@ import {
   WORKER_FAILOVER_MS,
 } from "../../../spec/failover.ts";
 import { EXPIRED, msUntilExpiry } from "../../../spec/ttl.ts";
-import type { CoreContext } from "../context.ts";
+import type { ClusterCoreOptions, CoreContext } from "../context.ts";
 import { type AwaitedReplica, type DependencyWait, dependencyWait } from "../liveness/dependency_wait.ts";
 import { hasEnded, type Instance } from "../instances.ts";
 import { MAX_SWITCH_MS, QUORUM_REGAINED_MS, REQUEST_SWEEP_MS } from "../limits.ts";
@@ -40,7 +40,7 @@ const PAIR_SWEEP_MS = 60_000;
  */
 const EXPIRY_TURNS = 8;
 
-export interface FailoverOptions {
+export interface FailoverOptions extends Pick<ClusterCoreOptions, "isSuspended"> {
   /** With `majority`, this node reschedules workloads only while more than half of the known members are reachable. */
   quorum: "none" | "majority";
   /** Publishes the tombstone of a workload. */
@@ -59,6 +59,7 @@ export class Failover implements RescheduleView {
   readonly #quorum: FailoverOptions["quorum"];
   readonly #serving: FailoverOptions["serving"];
   readonly #bury: FailoverOptions["bury"];
+  readonly #isSuspended: FailoverOptions["isSuspended"];
   /** Ids of the workloads that have a time to live and exist only on unreachable nodes. */
   readonly #expiring = new Set<string>();
   readonly #rescheduler: Rescheduler;
@@ -74,10 +75,11 @@ export class Failover implements RescheduleView {
   /** Whether this agent has ever warned that it has no majority. */
   #hasWarned = false;
 
-  constructor(context: CoreContext, { quorum, bury, hasProxy, serving }: FailoverOptions) {
+  constructor(context: CoreContext, { quorum, bury, hasProxy, serving, isSuspended }: FailoverOptions) {
     this.#context = context;
     this.#quorum = quorum;
     this.#bury = bury;
+    this.#isSuspended = isSuspended;
     this.#serving = serving;
     this.#evacuations = new Evacuations(context, this);
     const { selfId, random } = context;
@@ -136,6 +138,7 @@ export class Failover implements RescheduleView {
       const best = this.#best(id);
       const overdueMs = this.#overdueMs(id);
       if (best === undefined || overdueMs < 0 || this.#isEvicted(best)) continue;
+      if (this.#isSuspended?.(best.state.sourceRequest ?? {})) continue;
       const turn = this.#context.liveRanking().position(id, selfId, { most: EXPIRY_TURNS });
       if (overdueMs < 2 * REQUEST_SWEEP_MS * turn) continue;
       const { nodeId: from, state: { generation } } = best;

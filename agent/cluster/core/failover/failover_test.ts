@@ -462,3 +462,17 @@ Deno.test("a bad link that all nodes have prevents neither admissions nor the fa
   bench.advance(8_000);
   assert.equal(started(bench)[0]?.id, ID);
 });
+
+Deno.test("a workload of a failed node does not expire while its scope is suspended", () => {
+  const bench = cluster([withSecret({ ttlSeconds: 60, expiresAtMs: BigInt(START_MS + 60_000) })], []);
+  let isSuspended = true;
+  for (const id of ["b", "c"]) bench.add(id, { respawnQuorum: "majority", isSuspended: () => isSuspended });
+  for (const id of ["b", "c"]) run(bench, id, []);
+  bench.advance(1_000);
+  fail(bench, "a");
+  bench.advance(180_000);
+  assert.equal(bench.cores.get("b")!.isStopped(ID), false);
+  isSuspended = false;
+  bench.advance(30_000);
+  assert.equal(bench.cores.get("b")!.isStopped(ID), true);
+});
