@@ -70,7 +70,10 @@ export interface Scope {
    */
   requirePort(port: number, options: { isShared: boolean }): void;
   /** Throws `exhausted` unless the scope's share of the cluster's records has room for these. */
-  requireShare(group: SharedRecords, options: { added: { size: number; bytes: number }; action: string }): void;
+  requireShare(
+    group: SharedRecords,
+    options: { added: { size: number; bytes: number }; action: string },
+  ): void;
 }
 
 /** The groups of records of which each scope has a share; see agent/apps/store/scope_shares.ts. */

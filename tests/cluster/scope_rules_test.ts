@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { create, toBinary } from "@bufbuild/protobuf";
+import { scopeRecordKey } from "../../agent/cluster/secrets/scope_records.ts";
 import { Code } from "@connectrpc/connect";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -135,7 +136,9 @@ Deno.test("the rules of a scope hold on every node", async (t) => {
     const token = { name: "ci", role: "operate", scope: "site", limits: { replicas: 1 } };
     await records.put("api-token/ci", toBinary(TokenRecordSchema, create(TokenRecordSchema, { token })));
     await features.find((feature) => feature.recordKinds?.["api-token"])?.start?.();
-    await until("n2 has the record", () => n2.running.records.list("scope/").length === 1);
+    const keys = () => n2.running.records.list("scope/").map(({ key }) => key).join();
+    await until("n2 has only that record", () => keys() === scopeRecordKey("site"));
+    await until("n2 has the token", () => n2.running.records.get("api-token/ci"));
     await n2.running.records.remove("api-token/ci");
     const { scopes } = await clientOf(n2, TokenService).list({}, as(ROOT));
     assert.partialDeepStrictEqual(scopes, [{ scope: "site", limits: { replicas: 1 }, isContained: false }]);

@@ -113,7 +113,9 @@ export class ChangeApplier {
     const scope = options.client?.scope;
     if (scope !== undefined) {
       const existing = new Set(volumeRecords.holders().map(({ name }) => name));
-      const { size } = new Set(started.flatMap(({ template }) => requestedVolumes(template))).difference(existing);
+      const { size } = new Set(started.flatMap(({ template }) => requestedVolumes(template))).difference(
+        existing,
+      );
       store.shares.require("volumes", { scope, added: { size, bytes: size }, action: options.action });
     }
     const services = revision.services.map(({ service }) => service);

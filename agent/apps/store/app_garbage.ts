@@ -166,7 +166,9 @@ export class AppGarbage {
     stack.defer(() => this.#reserved.delete(contents));
     check("applications");
     const scope = client?.scope;
-    const warnings = scope ? await this.#keepShare(name, { added, contents }, { action, isDryRun, scope }) : [];
+    const warnings = scope
+      ? await this.#keepShare(name, { added, contents }, { action, isDryRun, scope })
+      : [];
     // Calculate how much space must be freed by deleting old revisions. Count only bytes, because a deletion
     // does not lower the number of records at once. It leaves a tombstone, which counts as a record until it
     // is compacted.
@@ -186,7 +188,10 @@ export class AppGarbage {
       `the cluster's storage for revisions is too full for this change, so old revisions of applications are removed (${removed}); ` +
       'see "hypercore check"';
     const kept = stack.move();
-    return { warnings: removed > 0 ? [...warnings, warning] : warnings, [Symbol.dispose]: () => kept.dispose() };
+    return {
+      warnings: removed > 0 ? [...warnings, warning] : warnings,
+      [Symbol.dispose]: () => kept.dispose(),
+    };
   }
 
   /**
@@ -212,7 +217,8 @@ export class AppGarbage {
       throw shares.refusal(quota, { scope, added: added[quota], action });
     }
     if (!isDryRun) await this.#evict(lack, search);
-    const warning = `the scope "${scope}" has used up its share of the storage for revisions, so old revisions ` +
+    const warning =
+      `the scope "${scope}" has used up its share of the storage for revisions, so old revisions ` +
       `of its applications are removed (${removed})`;
     return removed > 0 ? [warning] : [];
   }

@@ -115,7 +115,8 @@ export class ScopeShares {
     const decode = OWNERS[kindOf(key)];
     return this.#owners.getOrInsertComputed(
       record,
-      () => (decode ? this.#records.read(record, (value) => decode(value, key)) : applicationInKey(key)) ?? "",
+      () =>
+        (decode ? this.#records.read(record, (value) => decode(value, key)) : applicationInKey(key)) ?? "",
     );
   }
 }

@@ -49,6 +49,12 @@ Deno.test("each scope gets a quarter of the records that the others have left", 
     };
     assert.equal(await fill("acme"), ["contents", "requests"].includes(group) ? 33 : 16, group);
     if (group === "secrets") assert.equal(await fill("other"), 12);
-    else shares.require(group as SharedRecords, { scope: "other", added: { size: 1, bytes: BYTES }, action: "add" });
+    else {
+      shares.require(group as SharedRecords, {
+        scope: "other",
+        added: { size: 1, bytes: BYTES },
+        action: "add",
+      });
+    }
   }
 });

@@ -86,7 +86,10 @@ function ownSecret({ name }: { name: string }, scope: Scope): void {
 }
 
 /** Throws `exhausted` if a scope with the secrets `own` has no room for a value. */
-function requireRoom(scope: Scope, { own, name, bytes }: { own: StoredSecret[]; name: string; bytes: number }) {
+function requireRoom(
+  scope: Scope,
+  { own, name, bytes }: { own: StoredSecret[]; name: string; bytes: number },
+) {
   const action = `set secret "${name.slice(0, 64)}"`;
   const refusal = (problem: string) =>
     cannot(action, "exhausted", `the scope "${scope.name}" ${problem}; remove unused ones`);

@@ -37,7 +37,13 @@ export function addTrustCommands(program: Command, io: Io, finish: Finish): void
         parsePointInTime,
       ),
     )
-    .addOption(parsed("--until <time>", "end of the period; both ends are rounded down to an hour (default: the end of this hour)", parsePointInTime))
+    .addOption(
+      parsed(
+        "--until <time>",
+        "end of the period; both ends are rounded down to an hour (default: the end of this hour)",
+        parsePointInTime,
+      ),
+    )
     .addOption(
       new Option("--export <file>", "write the signed records to this new file, for `proof verify`")
         .conflicts("json"),
