@@ -1,3 +1,4 @@
+import { fairShares } from "../../../runtime/lib/fair_share.ts";
 import { Tally } from "../../../runtime/lib/tally.ts";
 import type { ServedPort } from "../../cluster/core/routing/route_set.ts";
 import {
@@ -10,10 +11,7 @@ import {
 import { destinationsOf, storeGroups } from "../../proxy/routing/route_groups.ts";
 import { overlap, tcpPort } from "../../spec/ports.ts";
 
-/**
- * Maximum number of domains that get certificates. Beyond the limit, domains are chosen in alphabetical
- * order.
- */
+/** Maximum number of domains that get certificates; see {@linkcode chosenDomains}. */
 export const MAX_SECURED_DOMAINS = 4_096;
 /**
  * Matches domains directly below a public suffix, such as `example.org` and `example.co.uk`. Approximates the Public Suffix List.
@@ -68,7 +66,7 @@ export class DomainRoutes {
     if (this.isPortTaken) return NO_DOMAINS;
     const all = this.#domains;
     return this.#toSecure ??= new Set(
-      all.size <= MAX_SECURED_DOMAINS ? all.keys() : [...all.keys()].sort().slice(0, MAX_SECURED_DOMAINS),
+      all.size <= MAX_SECURED_DOMAINS ? all.keys() : chosenDomains([...all.keys()]),
     );
   }
 
@@ -104,6 +102,16 @@ export class DomainRoutes {
     );
     if (added.length + removed.length > 0) this.#toSecure = undefined;
   }
+}
+
+/**
+ * Divides the certificates fairly among the parent domains, so that a tenant with a wildcard displaces no other
+ * site. Below one parent, domains are chosen in alphabetical order.
+ */
+function chosenDomains(domains: readonly string[]): string[] {
+  const byParent = Map.groupBy(domains.toSorted(), (domain) => domain.slice(domain.indexOf(".")));
+  return fairShares([...byParent.values()], MAX_SECURED_DOMAINS, ({ length }) => length)
+    .flatMap(([siblings, share]) => siblings.slice(0, share));
 }
 
 /**

@@ -74,6 +74,12 @@ Deno.test("rule 8: the number of domains with certificates is limited", () => {
   assert.equal(domainsToSecure({ routes: [route("a", 443, domains)] }).size, MAX_SECURED_DOMAINS);
 });
 
+Deno.test("the many domains of one tenant take no certificate from another site", () => {
+  const many = Array.from({ length: MAX_SECURED_DOMAINS }, (_, i) => `${i}.acme.test`);
+  const secured = domainsToSecure({ routes: [route("a", 443, many), route("b", 443, ["www.shop.test"])] });
+  assert.deepEqual([secured.size, secured.has("www.shop.test")], [MAX_SECURED_DOMAINS, true]);
+});
+
 Deno.test("unchanged routes follow a new certificate, and a workload that publishes port 443", () => {
   const routes = new DomainRoutes(), none = new Map();
   withHttps({ routes: [route("a", 80, ["a.test"])] }, () => false, routes);
