@@ -82,7 +82,7 @@ const SUBSYSTEMS: Record<string, readonly string[]> = {
   apps: [],
   calls: [],
   scheduling: ["moves", "placement", "cron", "workers"],
-  storage: ["managed_directories", "mirrors", "backups", "images", "volumes"],
+  storage: ["scope_disks", "managed_directories", "mirrors", "backups", "images", "volumes"],
   network: ["ingress", "certificates", "tunnel", "discovery", "ports"],
   trust: ["usage", "proof", "beacon", "policy"],
   workloads: [],

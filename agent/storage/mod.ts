@@ -1,7 +1,7 @@
 /**
  * Storage: the data of workloads (volumes/), its live copies on other nodes (mirrors/), its backups
  * (backups/), and images (images/). managed_directories/ mounts volumes at the host paths that their data
- * came from.
+ * came from, and scope_disks/ keeps each scope within its disk space.
  *
  * The subsystem opens in three steps: the data on this disk, the cluster's records about it, and the work
  * with other nodes. After a node has died, {@linkcode Takeovers} moves its mirrored volumes to this node.

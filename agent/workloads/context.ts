@@ -19,7 +19,6 @@ import { isVm } from "../spec/vm.ts";
 import type { ServiceGroup } from "../spec/service_groups.ts";
 import { AdmissionLedger, type AdmissionPolicies, type Capacity, type NodeDevices } from "./admission.ts";
 import type { DependencyLookup } from "./boot_order.ts";
-import type { ScopeRoom } from "./disk_watch.ts";
 import { HealthChecks } from "./health/mod.ts";
 import { FreeMemory } from "./free_memory.ts";
 import { encodeLabels, encodeState, type LabelCipher } from "./labels.ts";
@@ -97,6 +96,16 @@ export interface WorkloadManagerOptions {
    * `LaterSubsystems.routes` in agent/node/later_subsystems.ts adds the others.
    */
   routes: (own: OwnRoutes) => RouteUpdate;
+}
+
+/** The bounds on the disk space of scopes. Implemented in agent/storage/scope_disks/. */
+export interface ScopeRoom {
+  /** How much this node stores for scopes beyond their bounds. */
+  readonly excessBytes: number;
+  /**
+   * Throws `exhausted` if a new workload's own disk does not fit, or if its scope has kept growing after a stop.
+   */
+  requireStart(workload: Workload): Promise<void>;
 }
 
 /**

@@ -70,16 +70,6 @@ const LEAST_RESERVE = 1 / 4;
 
 const NEVER = { atMs: -Infinity, tookMs: 0, hasFailed: false };
 
-/** The bounds on the disk space of scopes. Implemented in agent/storage/scope_disks/. */
-export interface ScopeRoom {
-  /** How much this node stores for scopes beyond their bounds. */
-  readonly excessBytes: number;
-  /**
-   * Throws `exhausted` if a new workload's own disk does not fit, or if its scope has kept growing after a stop.
-   */
-  requireStart(workload: Workload): Promise<void>;
-}
-
 export interface DiskWatchOptions {
   /** Fraction of the bytes and inodes of a disk that workloads must leave free; 0 for no check. */
   reserve: number;
