@@ -27,7 +27,6 @@ import { takeStart, withFirst } from "../../rpc/first_message.ts";
 import { forwarded, principalOf, slotHolder } from "../../rpc/principal.ts";
 import { MOUNT_AND_EMPTY } from "./managed_directory_volumes.ts";
 import { checkNewVolumeName, checkVolumeRole } from "./managed_directory_access.ts";
-import type { ScopeDisks } from "../scope_disks/mod.ts";
 import type { ListedVolume, MirrorStatus } from "../../workloads/volume_provider.ts";
 import {
   capacityOf,
@@ -84,7 +83,8 @@ export interface LocalVolumesOptions {
     | "store"
   >;
   volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers">;
-  scopeDisks: Pick<ScopeDisks, "limit">;
+  /** Passes on the data for a new volume, and throws once it does not fit into the scope of its owner. */
+  scopeDisks: { limit(data: AsyncIterable<Uint8Array>, owner: string): AsyncGenerator<Uint8Array> };
 }
 
 /** Returns the volume service for calls from other nodes. It handles only this node's volumes. */
