@@ -11,6 +11,7 @@ import { type Quota, QUOTAS } from "../../agent/cluster/records/core/quotas.ts";
 import { MAX_SCOPE_SECRET_BYTES, MAX_SCOPE_SECRETS } from "../../agent/cluster/secrets/mod.ts";
 import { MAX_REGISTRIES } from "../../agent/cluster/secrets/registry_logins.ts";
 import { MAX_SECRET_BYTES, MAX_SECRETS } from "../../agent/cluster/secrets/secret_records.ts";
+import { MAX_SCOPES } from "../../agent/cluster/secrets/scope_records.ts";
 import { MAX_API_TOKENS } from "../../agent/cluster/secrets/token_records.ts";
 import { MAX_SECURED_DOMAINS } from "../../agent/network/certificates/domain_routes.ts";
 import { MAX_EVENT_FILE_BYTES, MAX_INCIDENTS } from "../../agent/operations/history/core/limits.ts";
@@ -101,7 +102,7 @@ async function fillScope(
 
 export const TOKEN_LIMITS: Limit[] = [
   {
-    what: "patterns of a scope, and its domains, ports and images, each",
+    what: "patterns of a scope, and its domains, ports, images and private ranges, each",
     value: MAX_GRANTS,
     inputs: (size) => [{
       method: CREATE_TOKEN,
@@ -161,6 +162,7 @@ export const CLUSTER_LIMITS: Limit[] = [
       return { method: CREATE_TOKEN, body: { name: "more", role: "read" } };
     },
   },
+  { what: "scopes, with those whose tokens are gone", value: MAX_SCOPES },
   {
     what: "join tokens",
     value: MAX_JOIN_TOKENS,

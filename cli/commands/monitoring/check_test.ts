@@ -78,6 +78,7 @@ class Site extends Scene {
       certificates: { statuses: () => [] },
       schedules: { list: () => [] },
       unconfirmed: { list: () => [] },
+      records: { list: () => [] },
       settings: { differing: () => new Map() },
       eligibility: { ofEach: () => Promise.resolve({ verdicts: [] }) },
       policies: { judges: () => () => Promise.resolve(undefined) },
