@@ -20,6 +20,9 @@ export const STATE_REASONS = {
   "awaits-copies": "it starts once the copies of",
 } as const;
 
+/** The reason of a workload that its scope's suspension has stopped. Its code is "stopped-on-request". */
+export const SUSPENDED = `${STATE_REASONS["stopped-on-request"]}, because its scope is suspended`;
+
 /** Says how a workload's process has ended. */
 export function exitText(exitCode: number | undefined): string {
   return exitCode === undefined ? "its process is gone" : `exit code ${exitCode}`;

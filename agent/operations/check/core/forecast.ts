@@ -26,6 +26,7 @@ import {
 } from "../../../storage/volumes/core/mirroring.ts";
 import { type Absence, decideFailover, type FailoverDecision } from "../../../spec/failover.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
+import { SUSPENDED } from "../../../spec/state_reasons.ts";
 import { staysUntilExpiry } from "../../../spec/ttl.ts";
 import { canHaveCopy } from "./lost_copies.ts";
 import {
@@ -538,7 +539,12 @@ function ownBlocker(
       };
     case "ended":
     case "stopped":
-      return { reason: "it is stopped", remedy: `run "hypercore start"` };
+      return workload.state.reason === SUSPENDED
+        ? {
+          reason: "its scope is suspended",
+          remedy: `lift the suspension with "hypercore token update --scope SCOPE --no-suspend"`,
+        }
+        : { reason: "it is stopped", remedy: `run "hypercore start"` };
     case "agent-stopped":
       return { reason: "its agent is stopped", remedy: "start the agent" };
     case "global-service":

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { DeletedSpaceSchema } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { SUSPENDED } from "../../../spec/state_reasons.ts";
 import { PLAIN } from "../../../storage/volumes/core/mirroring.ts";
 import { nodeFinding, ownerFindings } from "./owner_findings.ts";
 import { Forecast } from "./forecast.ts";
@@ -49,6 +50,11 @@ Deno.test("check predicts for each kind of workload what the death of its node d
       (s) => [web(s), s.run("shop/web.2", {}, { nodeId: "n2" }).state.health = "unhealthy"],
     ],
     [/^returns: if n1 dies, db would restart automatically$/, mirrored],
+    [/^waits: .* it is stopped$/, (s) => mirrored(s).state.status = "stopped"],
+    [
+      /^waits: .* its scope is suspended$/,
+      (s) => Object.assign(mirrored(s).state, { status: "stopped", reason: SUSPENDED }),
+    ],
     [
       /^waits: if n1 dies, db would stay down \(restoring a backup loses at most 15m of writes\): its volumes have no mirror$/,
       database,
