@@ -2,6 +2,7 @@ import { isDeepStrictEqual } from "node:util";
 import { isOneOf } from "../../runtime/lib/one_of.ts";
 import type { ContentFile } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { cannot, type RuntimeError } from "../../runtime/lib/errors.ts";
+import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { conditionRefusal, startsNothing } from "../cluster/core/liveness/conditions.ts";
 import { asRunOn } from "../spec/home/home_paths.ts";
 import { MAX_BOOT_MS } from "../spec/limits.ts";
@@ -9,7 +10,7 @@ import { parseStored } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { listedName } from "../spec/replica_name.ts";
 import { isVm } from "../spec/vm.ts";
-import { type ReasonCode, STATE_REASONS } from "../spec/state_reasons.ts";
+import { type ReasonCode, STATE_REASONS, SUSPENDED } from "../spec/state_reasons.ts";
 import type { WorkloadContext } from "./context.ts";
 import { encodeState, HELD_LABELS, movingLabels, requestLabels } from "./labels.ts";
 import { isExposed } from "./routes.ts";
@@ -20,7 +21,6 @@ import type { Workload } from "./workload.ts";
 /** Reason shown while a workload is restarted on request. */
 const RESTARTING = "it is being restarted";
 const STOPPED_ON_REQUEST = STATE_REASONS["stopped-on-request"];
-const SUSPENDED = `${STOPPED_ON_REQUEST}, because its scope is suspended`;
 /** How often a restart checks whether the workload's new process is running, in milliseconds. */
 const POLL_MS = 50;
 
@@ -58,6 +58,10 @@ export async function restartWorkload(
     // Refuse the restart while the workload is being moved, because another node may already own it.
     const isMoving = workload.hold ?? workload.record.takenFrom ?? workload.record.givenTo;
     if (isMoving !== undefined) throw refusal(id, "it is being moved");
+    if (workload.record.outcome !== undefined && spec.replica === undefined) {
+      const remedy = `remove it with "${commandLine`hypercore stop ${id}`}", and spawn it again`;
+      throw refusal(id, `it is ${workload.phase}; ${remedy}`);
+    }
     if (!isServing) throw refusal(id, `it is ${workload.phase}`);
     if (workload.phase === "sleeping") {
       const full = context.ledger.changeRefusal(id, spec);

@@ -29,7 +29,10 @@ Deno.test("a workload that has ended, and a job, cannot be restarted", async () 
   const { id } = await manager.spawn(request());
   engine.exit(id, 0);
   await settle();
-  await assert.rejects(manager.restart(id), { code: "precondition", message: /it is completed/ });
+  await assert.rejects(manager.restart(id), {
+    code: "precondition",
+    message: /it is completed; remove it .* spawn it again/,
+  });
   const job = await manager.spawn(request({ restart: "no", job: { attached: true } }));
   await assert.rejects(manager.restart(job.id), { code: "precondition", message: /it is a job/ });
 });

@@ -190,7 +190,7 @@ function responseText(part: StoredIncident, { who, it }: { who: string; it: stri
     case "node-failed":
       return `Then ${node} became unreachable.`;
     case "gave-up":
-      return `The cluster does not restart ${who} any more. To try again, run "hypercore restart".`;
+      return `The cluster does not restart ${who} any more. To try again, run "hypercore restart" for a service, or remove a single workload and spawn it again.`;
     case "blocked":
       return `The cluster cannot start ${who} yet: ${detail}.`;
     default:
