@@ -27,6 +27,8 @@ Deno.test("the token comes from the flag, the environment or the data directory"
     without.err,
     /^hypercore: Cannot list workloads: .* requires a valid token; pass --token, set HYPERCORE_TOKEN/,
   );
+  const removed = await against(fake, ["list"], { env: { HYPERCORE_TOKEN: "removed" } });
+  assert.match(removed.err, /rejects the one in --token or HYPERCORE_TOKEN; if it has expired/);
 });
 
 Deno.test("an unreachable agent gives one error line that says what to do", async () => {

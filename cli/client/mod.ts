@@ -69,6 +69,8 @@ export interface Api {
   readonly context?: ClientOptions["usedContext"] & { node: string };
   /** Whether the agent is on another machine, and is called without TLS or ssh. */
   readonly isUnencrypted?: boolean;
+  /** Whether the user has given a token, so that the data directory's token is not used. */
+  readonly hasGivenToken?: boolean;
 }
 
 /**
@@ -93,6 +95,7 @@ export function connectApi(options: ClientOptions, io: Io): Api {
       throw interrupt?.error(action, failed) ?? failed();
     },
     isUnencrypted,
+    hasGivenToken: options.token !== undefined,
     get address() {
       return failover?.current.url.host ?? address;
     },
@@ -312,6 +315,10 @@ function callReason(error: ConnectError, api: Api): string {
   }
   switch (error.code) {
     case Code.Unauthenticated:
+      if (context === undefined && api.hasGivenToken) {
+        return `${place} requires a valid token, and rejects the one in --token or HYPERCORE_TOKEN; ` +
+          "if it has expired or was removed, ask an administrator for a new one";
+      }
       return context === undefined
         ? `${place} requires a valid token; pass --token, set HYPERCORE_TOKEN, or use sudo on that machine`
         : `${place} requires a valid token; run ${pass("a valid --token")}`;

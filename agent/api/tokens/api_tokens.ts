@@ -138,7 +138,9 @@ export class ApiTokens {
     const rights = validated(action, () => parseRights(options));
     const before = this.#read(name)?.token;
     const isTaken = before !== undefined && !isExpired(before, this.#nowMs());
-    if (isTaken) throw cannot(`create token "${name}"`, "already-exists", "it exists already");
+    if (isTaken) {
+      throw cannot(action, "already-exists", "it exists already; choose another name, or remove it first");
+    }
     if (before === undefined && this.#records.list(TOKEN_PREFIX).length >= MAX_API_TOKENS) {
       const reason = `the limit of ${MAX_API_TOKENS} tokens is reached; remove expired and unused ones`;
       throw cannot(`create token "${name}"`, "exhausted", reason);
