@@ -330,7 +330,8 @@ Deno.test("a scope is a tenant", async (t) => {
   });
 
   await t.step("the next owner of the names finds nothing", async () => {
-    await run(ADMIN, "remove --purge --scope acme,acme-* --yes");
+    assert.match(await run(ADMIN, "remove --purge --scope acm-* --yes"), /had no token, workload or data/);
+    assert.match(await run(ADMIN, "remove --purge --scope acme,acme-* --yes"), /Deleted the scope/);
     assert.deepEqual([...onN2.keys()], ["hypercore.internal/zeta-web/web:latest"]);
     const next = await newToken("acme", "acme,acme-*");
     for (

@@ -5,6 +5,7 @@ import {
   type InventoryVolume,
   PurgeRequestSchema,
   type PurgeScopeRequest,
+  type PurgeScopeResponse,
 } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
@@ -57,7 +58,7 @@ export class ScopePurge {
    * Returns the fields of `PurgeScopeResponse`. Throws `precondition` without deleting anything if a token has
    * an overlapping scope, or if there is more to delete than the client has agreed to.
    */
-  async run({ dryRun, agreed }: PurgeScopeRequest): Promise<{ parts: string[]; remaining: string[] }> {
+  async run({ dryRun, agreed }: PurgeScopeRequest): Promise<Omit<PurgeScopeResponse, "$typeName">> {
     const { records, owners } = this.#options;
     const scope = this.#scope;
     const action = `purge the scope "${scope.slice(0, 64)}"`;
@@ -82,7 +83,8 @@ export class ScopePurge {
       obstacle === undefined
     );
     const parts = possible.map(({ what }) => what);
-    if (dryRun) return { parts, remaining: this.#obstacles(contents) };
+    const isUnknown = Object.values(contents).every((each) => !Array.isArray(each) || each.length === 0);
+    if (dryRun) return { parts, remaining: this.#obstacles(contents), isUnknown };
     const added = agreed.length === 0 ? undefined : parts.find((what) => !agreed.includes(what));
     if (added !== undefined) {
       throw cannot(
@@ -105,7 +107,7 @@ export class ScopePurge {
       await owners.end(scope);
       await unfinished.finish(scope);
     }
-    return { parts, remaining };
+    return { parts, remaining, isUnknown };
   }
 
   /** Returns the objects of the scope, in the order of their deletion. */

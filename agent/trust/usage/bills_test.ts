@@ -204,7 +204,7 @@ class Story {
     const { usage, nodes: [{ identity }] } = this.#cluster;
     const query = { name: "", ...ALWAYS };
     const bill = await usage.totals(query, tenant(scope));
-    const opened = openSealed(await exportUsage(query, { ...tenant(scope), usage, identity }));
+    const opened = openSealed((await exportUsage(query, { ...tenant(scope), usage, identity })).file);
     const verified = "reason" in opened ? opened : verifyUsage(opened);
     assert("usage" in verified, JSON.stringify(verified));
     assert.deepEqual([verified.usage, verified.gaps], [bill.usage, bill.gaps]);

@@ -4,6 +4,7 @@ import { create, fromJson, type JsonValue, toJson } from "@bufbuild/protobuf";
 import {
   type GetUsageResponse,
   GetUsageResponseSchema,
+  type UsageGap,
   UsageGapSchema,
 } from "../../../proto/gen/hypercore/v1/usage_pb.ts";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
@@ -38,7 +39,7 @@ export interface ExportOptions extends UsageReader {
 export async function exportUsage(
   query: UsageQuery,
   { usage, identity, maxBytes = maxHeldBytes(), ...reader }: ExportOptions,
-): Promise<Uint8Array<ArrayBuffer>> {
+): Promise<{ file: Uint8Array<ArrayBuffer>; gaps: UsageGap[] }> {
   const linesByIdentity = new Map<string, string[]>();
   let bytes = 0;
   using held = new DisposableStack();
@@ -70,7 +71,7 @@ export async function exportUsage(
     useProtoFieldName: true,
   }) as Record<string, CanonicalValue>;
   const about = { ...stated, subject: query.name || (reader.scope?.name ?? "") };
-  return sealFile({ format: USAGE_FORMAT, about, sections }, { identity, nowMs: Date.now() });
+  return { file: sealFile({ format: USAGE_FORMAT, about, sections }, { identity, nowMs: Date.now() }), gaps };
 }
 
 function maxHeldBytes(): number {

@@ -105,7 +105,7 @@ export class NodeUsage implements Feature {
         async export(request, context) {
           using _slot = exportSlots.take(slotHolder(context));
           const reader = { scope: scopeOf(context), signal: context.signal };
-          return { file: await exportUsage(request, { ...reader, usage, identity: options.identity }) };
+          return await exportUsage(request, { ...reader, usage, identity: options.identity });
         },
       },
       access: { get: { role: "read", scope: "request" }, export: { role: "read", scope: "request" } },

@@ -36,7 +36,7 @@ export interface TestExportOptions {
 }
 
 /** Returns what the first of `nodes` exports for the 60 hours that start at noon of the first day. */
-export function testExport(nodes: NodeIdentity[], options: TestExportOptions): Promise<Uint8Array> {
+export async function testExport(nodes: NodeIdentity[], options: TestExportOptions): Promise<Uint8Array> {
   const period = { sinceMs: FIRST_DAY_MS + DAY_MS / 2, untilMs: FIRST_DAY_MS + 3 * DAY_MS };
   const gap = {
     node: "n2",
@@ -44,7 +44,7 @@ export function testExport(nodes: NodeIdentity[], options: TestExportOptions): P
     untilMs: period.untilMs,
     reason: "it is down",
   };
-  return exportUsage(
+  const { file } = await exportUsage(
     { name: "", ...period },
     {
       identity: nodes[0],
@@ -65,4 +65,5 @@ export function testExport(nodes: NodeIdentity[], options: TestExportOptions): P
       },
     },
   );
+  return file;
 }

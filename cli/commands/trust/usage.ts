@@ -42,8 +42,9 @@ export async function usage(name: string | undefined, options: UsageOptions, io:
   const call = { timeoutMs: 0 };
   const what = name === undefined ? "usage" : `the usage of "${name}"`;
   if (options.export !== undefined) {
-    const { file } = await client.export(request, call).catch(api.failure(`Cannot export ${what}`));
+    const { file, gaps } = await client.export(request, call).catch(api.failure(`Cannot export ${what}`));
     await writeExport(file, { path: options.export, what }, io);
+    await io.err(formatLines(gaps.map((gap) => gapText(gap, minute))));
     return;
   }
   const report = await client.get(request, call).catch(api.failure(`Cannot show ${what}`));

@@ -37,7 +37,11 @@ export async function purgeScope(
   const { remaining } = await client.purgeScope({ scope, agreed: plan.parts }, interrupt.callOptions)
     .catch(api.failure(action, interrupt));
   if (remaining.length === 0) {
-    await io.out(`Deleted ${subject}. Its names are free for a new owner.\n`);
+    await io.out(
+      plan.isUnknown
+        ? `The cluster had no token, workload or data in ${subject}. "hypercore token list" shows the scopes.\n`
+        : `Deleted ${subject}. Its names are free for a new owner.\n`,
+    );
     return exitCode.ok;
   }
   const next =
