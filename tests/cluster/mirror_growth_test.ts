@@ -28,8 +28,15 @@ Deno.test("a growth drops no healthy mirror", async (t) => {
   await step("a mirror that fails during a growth is the only one to be dropped", async () => {
     const { id } = copiesOf(valueOf(VOLUME)).find(({ nodeName }) => nodeName === voter.name)!;
     const blocks = shop.blocksOf(voter), failing = blocks.copy(id, "").mirror, { open } = failing;
-    failing.open = () => Promise.reject(new RuntimeError("failed", "its disk has failed"));
-    await assert.rejects(grow(48n), /its disk has failed/);
+    let failures = 0;
+    failing.open = () => {
+      failures++;
+      return Promise.reject(new RuntimeError("failed", "its disk has failed"));
+    };
+    // If the node's own attempt meets the failure first, the call's attempt succeeds without that mirror.
+    await grow(48n).catch((error) => assert.match(error.message, /its disk has failed/));
+    assert(failures > 0);
+    await grow(48n);
     await shop.commit(holder, "on two copies");
     assert.deepEqual(shop.inSync(holder), [holder.name, mirror.name]);
     failing.open = open;

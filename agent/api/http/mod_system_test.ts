@@ -136,7 +136,9 @@ Deno.test("only authorized calls protect a connection from eviction", async () =
       await refused.write("GET /openapi.json HTTP/1.1\r\nHost: elsewhere\r\n\r\n");
       assert.match(new TextDecoder().decode(await refused.read(1_000)), /^HTTP\/1\.1 403 /);
       const strangers = [];
-      for (const path of ["/readyz", "/metrics", "/readyz"]) strangers.push(await curl(path));
+      // An agent that demands no token authorizes a scrape like any other call.
+      const scrape = token === undefined ? "/readyz" : "/metrics";
+      for (const path of ["/readyz", scrape, "/readyz"]) strangers.push(await curl(path));
       gate.resolve();
       assert.equal(await call(), "200");
       const answers = await Promise.all(strangers.map((answer) => answer()));
