@@ -17,9 +17,10 @@ const DECODER = "@exodus/bytes/encoding-lite.js";
 // The bundler leaves an import of a computed URL as it is.
 const load = (file: string) => import(new URL(file, import.meta.url).href);
 
-// The proxy starts through this module too, because a compiled executable cannot run any other script. The
-// import never returns.
+// The proxy and the helper of sandboxes start through this module too, because a compiled executable cannot run
+// any other script. These imports never return.
 if (Deno.args[0] === "proxy-process") await load("proxy.js");
+if (Deno.args[0] === "sandbox-helper") await load("sandbox_helper.js");
 // `cluster` is an alias of `agent`.
 if (["agent", "cluster"].includes(Deno.args[0])) {
   const { default: program } = await load("agent.js");

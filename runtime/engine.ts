@@ -195,6 +195,11 @@ export interface ContainerEngine extends AsyncDisposable {
    */
   logs(id: string, options?: LogOptions): AsyncIterable<LogPart>;
   exec(id: string, options: ExecOptions): Promise<ProcessSession>;
+  /**
+   * Starts the helper of a container with {@linkcode ContainerSpec.hasHelper}, or resumes the one that an earlier agent has
+   * started. It counts against no limit of exec processes, and outlives the engine. `signal` kills it.
+   */
+  openHelper(id: string, signal: AbortSignal): Promise<ProcessSession>;
   attach(id: string, options: AttachOptions): Promise<ProcessSession>;
   /**
    * Yields container events until `signal` aborts. The first event is `resync`: the consumer must reconcile with `list()`. `resync`
@@ -320,6 +325,8 @@ export interface ContainerSpec extends OciOptions {
    * containers when they wake up. Intended for containers that respond to requests. False by default.
    */
   hasShortSlices?: boolean;
+  /** Whether the container has the files of the helper (`sandbox/`), for {@linkcode ContainerEngine.openHelper}. */
+  hasHelper?: boolean;
   /** Labels of the container. The engine adds its own labels, with the prefix `hypercore.engine/`. */
   labels: Record<string, string>;
 }
@@ -574,6 +581,8 @@ export interface ExecOptions {
    * its unread output.
    */
   healthCheck?: "command" | "shell";
+  /** Set by {@linkcode ContainerEngine.openHelper}. */
+  isHelper?: boolean;
   signal?: AbortSignal;
 }
 
@@ -609,6 +618,8 @@ export interface ProcessSession extends AsyncDisposable {
    * output streams open.
    */
   readonly hasEnded?: boolean;
+  /** True if an earlier agent has started the process, and may have used its streams. */
+  readonly isResumed?: boolean;
 }
 
 export interface GarbageReport {

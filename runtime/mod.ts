@@ -7,6 +7,7 @@
  *
  * - machine/: prepares the machine, and removes what an agent has left on it
  * - container/: creates, restarts and removes containers, and copies their files
+ * - sandbox/: the helper, which runs commands and moves files inside a sandbox
  * - memory/: the memory of all containers, and out-of-memory kills
  * - catalog/: the OCI runtimes that a workload can select
  * - vm/: microVMs

@@ -178,6 +178,7 @@ const FLOORS: Record<string, readonly string[]> = {
     "mod.ts",
     "machine",
     "container",
+    "sandbox",
     "memory",
     "catalog",
     "vm",

@@ -66,6 +66,7 @@ bundle() {
     bundle_code cli/bundle_main.ts >"$dir/main.js" &&
       bundle_code agent/proxy/process/main.ts >"$dir/proxy.js" &&
       bundle_code agent/proxy/workers/worker.ts >"$dir/proxy_worker.js" &&
+      bundle_code runtime/sandbox/program/main.ts >"$dir/sandbox_helper.js" &&
       { printf 'export default ' && bundle_script cli/mod.ts; } >"$dir/agent.js" &&
       bundle_commands &&
       deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.js" agent/api/dashboard/mod.tsx &&

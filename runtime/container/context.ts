@@ -15,6 +15,7 @@ import type { ContainerIo } from "../io/mod.ts";
 import { sleep } from "../lib/async.ts";
 import type { Log } from "../lib/log.ts";
 import type { HostSpecBuilder } from "../oci/mod.ts";
+import type { HelperCopies } from "../sandbox/copies.ts";
 import type { UserNamespaces } from "../userns/mod.ts";
 import type { VirtualMachines } from "../vm/mod.ts";
 import type { ContainerMounts } from "../volumes/container_mounts.ts";
@@ -69,6 +70,7 @@ export interface EngineContext {
   folders: Pick<DirectoryMounts, "of" | "split" | "isNeeded" | "needsFilter" | "check" | "mount">;
   ownDisks: OwnDisks;
   footprints: Footprints;
+  helperCopies: HelperCopies;
   userNamespaces: Pick<
     UserNamespaces,
     "obstacle" | "mountDir" | "namespaceFile" | "mapIds" | "mount" | "release" | "owners"

@@ -320,6 +320,7 @@ export class Creation {
     const { security } = this.#spec;
     const inGuest = this.#runtime.vm &&
       { security: { ...security, seccomp: security?.seccomp ?? "unconfined" } };
+    const helper = this.#spec.hasHelper ? [await this.#context.helperCopies.mount()] : [];
     this.#built = await this.#context.specs.build({
       container: { ...this.#spec, ...this.#inherited, ...inGuest },
       image: this.#image,
@@ -329,7 +330,7 @@ export class Creation {
       firstHostId,
       mounts,
       ...this.#spec.diskBytes !== undefined && { filesDir: this.#context.ownDisks.filesDir(this.#spec.id) },
-      ownMounts: [...own.mounts, ...files.mounts],
+      ownMounts: [...own.mounts, ...files.mounts, ...helper],
     });
     this.#taskSpec = this.#namespace.adapt(this.#built.spec, {
       labels: this.#spec.labels,

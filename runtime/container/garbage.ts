@@ -10,7 +10,7 @@ import { TRIAL_ID } from "../network/contract.ts";
 import { type EngineContext, listContainers } from "./context.ts";
 import { removeKeptDisks } from "./kept_disks.ts";
 import { killOrphanedProcesses, processOwners } from "./orphaned_processes.ts";
-import { decodeRecord } from "./record.ts";
+import { decodeRecord, storedMounts } from "./record.ts";
 import { removeContainer } from "./remove.ts";
 import { PROBE_ID } from "./runtime_check.ts";
 import { deleteLease, leaseOwners, removeSnapshot, snapshotOwners } from "./snapshot.ts";
@@ -118,6 +118,11 @@ export async function collectGarbage(
   });
   await attempt("logs", async () => {
     report.logs = await context.io.collectGarbage(live);
+  });
+  await attempt("copies of the helper", async () => {
+    await context.helperCopies.collectGarbage(async () =>
+      (await listContainers(context)).flatMap(storedMounts)
+    );
   });
   await attempt("spec files", async () => void await context.specs.collectGarbage(live));
   if (failures.length > 0) throw failures[0];

@@ -4,6 +4,7 @@
  * The agent knows only the interface in `runtime/engine.ts`.
  */
 
+import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import type { Process } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
 import { taskEvents } from "../containerd/events.ts";
@@ -41,6 +42,7 @@ import { AbortScope } from "../lib/async.ts";
 import { cannot, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import { TRIAL_ID } from "../network/contract.ts";
+import { HelperCopies } from "../sandbox/copies.ts";
 import { inUserNamespace } from "../userns/oci_spec.ts";
 import { MemoryCgroup } from "../memory/cgroup.ts";
 import { NodeMemory } from "../memory/mod.ts";
@@ -74,6 +76,7 @@ import {
   decodeRecord,
   type EngineRecord,
   recordLabels,
+  storedMounts,
   updateLabels,
 } from "./record.ts";
 import { removeContainer, retireContainer } from "./remove.ts";
@@ -87,7 +90,8 @@ import { measureContainers } from "./usage.ts";
 /** Maximum length of a container id in containerd. */
 export const MAX_ID_LENGTH = 76;
 
-export interface ContainerdEngineOptions extends Omit<EngineContext, "metrics" | "onLeft" | "footprints"> {
+export interface ContainerdEngineOptions
+  extends Omit<EngineContext, "metrics" | "onLeft" | "footprints" | "helperCopies"> {
   /** Whether the agent runs a private containerd. False if it uses an existing containerd. */
   isPrivate: boolean;
   /** Directory with the volumes and logs. */
@@ -127,7 +131,14 @@ export class ContainerdEngine implements ContainerEngine {
     this.#disk = new NodeDisks(options, options.dataDir);
     this.dockerSockets = options.dockerSockets;
     this.files = new ContainerFiles(options);
-    this.#context = { ...options, metrics: this.#metrics, footprints: new Footprints(), onLeft };
+    const helperCopies = new HelperCopies(options.dataDir);
+    this.#context = {
+      ...options,
+      metrics: this.#metrics,
+      footprints: new Footprints(),
+      helperCopies,
+      onLeft,
+    };
     this.#pauseCleanup = new PauseCleanupProcesses(client);
     this.#leftovers = new Leftovers({ client, collect: () => this.collectGarbage(), log });
   }
@@ -432,17 +443,33 @@ export class ContainerdEngine implements ContainerEngine {
     yield* this.#context.io.logs(id, options);
   }
 
-  async exec(id: string, options: ExecOptions): Promise<ProcessSession> {
-    await this.#requireThawed("exec in", id, options.signal);
+  exec(id: string, options: ExecOptions): Promise<ProcessSession> {
+    return this.#exec(id, options.signal, () => options);
+  }
+
+  openHelper(id: string, signal: AbortSignal): Promise<ProcessSession> {
+    return this.#exec(id, signal, async (container) => {
+      const launch = await this.#context.helperCopies.launch(storedMounts(container));
+      if (launch === undefined) throw cannot(`exec in container "${id}"`, "precondition", "it has no helper");
+      return { ...launch, stdin: true, isHelper: true, signal };
+    });
+  }
+
+  async #exec(
+    id: string,
+    signal: AbortSignal | undefined,
+    optionsFor: (container: Container) => ExecOptions | Promise<ExecOptions>,
+  ): Promise<ProcessSession> {
+    await this.#requireThawed("exec in", id, signal);
     const [{ container, record }, task] = await Promise.all([
       this.#find("exec in", id),
-      findTask(this.#context, id, options.signal),
+      findTask(this.#context, id, signal),
     ]);
     if (task === undefined || !isAlive(task) || (record.vm && this.#context.vms.isSuspended(id))) {
       throw cannot(`exec in container "${id}"`, "precondition", "it is not running");
     }
     const relay = record.vm ? this.#context.vms.execRelay(id) : undefined;
-    return await this.#context.io.exec(id, options, { relay, container });
+    return await this.#context.io.exec(id, await optionsFor(container), { relay, container });
   }
 
   async attach(id: string, options: AttachOptions): Promise<ProcessSession> {

@@ -13,6 +13,7 @@ import type { VmInfo } from "../contract/runtimes.ts";
 import type { ContainerInfo, ContainerSpec, ContainerStatus } from "../engine.ts";
 import type { ImageHealthcheck } from "../image/mod.ts";
 import { cannot } from "../lib/errors.ts";
+import type { SpecMount } from "../oci/spec.ts";
 import { type EngineContext, findContainer } from "./context.ts";
 import { DEFAULT_STOP_SIGNAL } from "./signals.ts";
 
@@ -229,6 +230,11 @@ export function containerInfo(options: {
 export function hostPathsOf({ mounts = [] }: Pick<ContainerSpec, "mounts">): AllowedPath[] {
   return mounts.filter((mount) => mount.type === "bind")
     .map(({ source, isReadOnly }) => ({ path: source, access: isReadOnly ? "ro" : "rw" }));
+}
+
+/** Returns the mounts in a container's OCI spec. */
+export function storedMounts({ spec }: Container): SpecMount[] {
+  return spec && (decodeJson(spec) as { mounts?: SpecMount[] }).mounts || [];
 }
 
 /** Decodes the JSON of an `Any` created by `anyJson`. */

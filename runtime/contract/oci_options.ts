@@ -15,6 +15,8 @@ export interface OciOptions {
   env: readonly string[];
   /** Arguments that replace the image's Cmd. If empty, the image's Cmd is used. */
   args: readonly string[];
+  /** Whether the container runs no command. Its first process only reaps orphans, until it is stopped. */
+  isIdle?: boolean;
   process?: ProcessOptions;
   security?: SecurityOptions;
   tty: boolean;

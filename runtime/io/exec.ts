@@ -30,12 +30,22 @@ export const CHECK_PREFIX = "check-";
  */
 export const GROUP_PREFIX = "group-";
 
+/** Prefix of the exec id of a sandbox's helper. */
+export const HELPER_PREFIX = "helper-";
+
 /**
- * Name of the file that identifies the long-lived shell that runs a container's health checks, by a hash of
- * its arguments ({@linkcode shellKey}). The file is in the directory of the shell's FIFOs, and is written
- * once the shell runs.
+ * Reports whether a process is a resident: one that outlives the agent, and that the next agent resumes. A container
+ * has at most two, the shell that runs its health checks and its helper.
  */
-const SHELL_FILE = "shell";
+export function isResident({ healthCheck, isHelper }: ExecOptions): boolean {
+  return healthCheck === "shell" || isHelper === true;
+}
+
+/**
+ * Name of the file that identifies a resident, by a hash of its arguments ({@linkcode residentKey}). The file is
+ * in the directory of the resident's FIFOs, and is written once the resident runs.
+ */
+const RESIDENT_FILE = "shell";
 
 /** Runs exec processes inside a virtual machine, where containerd cannot start them directly. */
 export interface ExecRelay {
@@ -46,7 +56,7 @@ export interface ExecRelay {
    */
   prepare(
     execId: string,
-    options: { process: ProcessSpec } & Pick<ExecOptions, "endsGroup" | "healthCheck">,
+    options: { process: ProcessSpec } & Pick<ExecOptions, "endsGroup" | "healthCheck" | "isHelper">,
   ): ProcessSpec;
   /**
    * Waits until an exec command is running inside the virtual machine. Throws the reason if it does not
@@ -153,10 +163,10 @@ export async function startExec(
     throw execStartError(error, options.args[0], id);
   }
   if (tty && options.window) await process.resize(options.window);
-  if (options.healthCheck === "shell") {
-    // Record a hash of the health check shell's arguments, so that the next agent can reuse the shell. A
-    // failure is harmless: without this file, the next agent starts a new shell.
-    await Deno.writeTextFile(`${directory}/${SHELL_FILE}`, shellKey(options)).catch(() => {});
+  if (isResident(options)) {
+    // Record a hash of the arguments, so that the next agent can resume the process. After a failure, that
+    // agent starts a new one.
+    await Deno.writeTextFile(`${directory}/${RESIDENT_FILE}`, residentKey(options)).catch(() => {});
   }
   undo.move();
   // For an exec in a virtual machine, the process on the host is only a relay that forwards the streams. Its
@@ -166,11 +176,10 @@ export async function startExec(
 }
 
 /**
- * Reconnects to a health check's shell that an earlier agent started. The shim has kept the FIFOs open, so
- * the shell is unaffected by the agent's restart. Returns undefined if the shell no longer runs. Throws
- * RuntimeError.
+ * Reconnects to a resident that an earlier agent started. The shim has kept the FIFOs open, so the resident is
+ * unaffected by the agent's restart. Returns undefined if it no longer runs. Throws RuntimeError.
  */
-export async function resumeShell(id: string, context: ExecContext): Promise<ExecSession | undefined> {
+export async function resumeResident(id: string, context: ExecContext): Promise<ExecSession | undefined> {
   const { client, execId, directory } = context;
   const process = new TaskProcess(client, id, { execId });
   const state = await process.state();
@@ -181,26 +190,26 @@ export async function resumeShell(id: string, context: ExecContext): Promise<Exe
   const stdin = new FifoWriter(`${directory}/stdin`, { reader: "present" });
   undo.move();
   return openSession(
-    { process, pid: state.pid, tty: false, stdin, stdout, stderr, endsGroup: true },
+    { process, pid: state.pid, tty: false, stdin, stdout, stderr, endsGroup: true, isResumed: true },
     context,
   );
 }
 
 /**
- * Returns a hash of a health check shell's arguments. It tells whether an existing shell can be reused,
+ * Returns a hash of a resident's arguments. It tells whether an existing resident can be resumed,
  * because another version of the agent may run a different script.
  */
-export function shellKey({ args }: Pick<ExecOptions, "args">): string {
+export function residentKey({ args }: Pick<ExecOptions, "args">): string {
   return sha256Hex(JSON.stringify(args));
 }
 
 /**
- * Returns the {@linkcode shellKey} that is stored in an exec process's directory. Returns undefined unless
- * the process is a health check shell that has started completely.
+ * Returns the {@linkcode residentKey} that is stored in an exec process's directory. Returns undefined unless
+ * the process is a resident that has started completely.
  */
-export function shellKeyIn(directory: string): string | undefined {
+export function residentKeyIn(directory: string): string | undefined {
   try {
-    return Deno.readTextFileSync(`${directory}/${SHELL_FILE}`);
+    return Deno.readTextFileSync(`${directory}/${RESIDENT_FILE}`);
   } catch {
     return undefined;
   }
@@ -290,6 +299,7 @@ export interface ExecSessionOptions extends PipedProcessOptions {
   stopWaiting: () => void;
   /** Whether disposal kills the whole process group. */
   endsGroup: boolean;
+  isResumed?: boolean;
   /** Removes the session's files. */
   cleanUp: () => Promise<void>;
   log: Log;
@@ -305,6 +315,10 @@ export class ExecSession extends PipedProcess {
     super({ ...options, maxDrainMs: EXEC_DRAIN_MS });
     this.#options = options;
     this.#finished = this.exitCode.then(() => {}, () => {}).then(() => this.#release());
+  }
+
+  get isResumed(): boolean {
+    return this.#options.isResumed ?? false;
   }
 
   /** Resolves once all resources of the session are released in containerd, kernel and file system. */
@@ -330,7 +344,7 @@ export class ExecSession extends PipedProcess {
 
   /**
    * Closes this exec session, but leaves the process running and keeps its FIFOs, so that {@linkcode
-   * resumeShell} can reconnect to it.
+   * resumeResident} can reconnect to it.
    */
   async detach(): Promise<void> {
     this.#isDetached = !this.hasEnded;

@@ -8,8 +8,10 @@ import {
   type ExecSession,
   type ExecTarget,
   GROUP_PREFIX,
-  resumeShell,
-  shellKey,
+  HELPER_PREFIX,
+  isResident,
+  residentKey,
+  resumeResident,
   startExec,
 } from "./exec.ts";
 import { LeftoverExecs } from "./leftover_execs.ts";
@@ -50,12 +52,12 @@ export class Execs implements AsyncDisposable {
   }
 
   /**
-   * Number of open exec processes that count towards the node's maximum. Health checks and detached processes
-   * do not count.
+   * Number of open exec processes that count towards the node's maximum. Health checks, helpers and detached
+   * processes do not count.
    */
   get count(): number {
     return this.#open.values().reduce(
-      (count, { options }) => count + (options.healthCheck || options.isDetached ? 0 : 1),
+      (count, { options }) => count + (options.healthCheck || options.isHelper || options.isDetached ? 0 : 1),
       0,
     );
   }
@@ -74,7 +76,7 @@ export class Execs implements AsyncDisposable {
   async exec(id: string, options: ExecOptions, target?: ExecTarget): Promise<ExecSession> {
     const { root, maxExecs = MAX_EXECS } = this.#options;
     const { healthCheck, signal } = options;
-    if (!healthCheck && this.count >= maxExecs) {
+    if (!healthCheck && !options.isHelper && this.count >= maxExecs) {
       const reason = `${maxExecs} exec processes are already running, which is the limit`;
       throw cannot(`exec in "${id}"`, "exhausted", reason);
     }
@@ -83,8 +85,7 @@ export class Execs implements AsyncDisposable {
       const reason = `${MAX_DETACHED_EXECS} detached processes are already running in it, which is the limit`;
       throw cannot(`exec in "${id}"`, "exhausted", reason);
     }
-    const prefix = healthCheck ? CHECK_PREFIX : options.endsGroup ? GROUP_PREFIX : "exec-";
-    const execId = `${prefix}${crypto.randomUUID()}`;
+    const execId = `${prefixOf(options)}${crypto.randomUUID()}`;
     const context = {
       ...this.#options,
       directory: `${root}/${id}/${execId}`,
@@ -97,7 +98,7 @@ export class Execs implements AsyncDisposable {
       // Wait until the exec processes that an earlier agent left in this container are gone. Otherwise, a
       // command that is retried after an agent restart could run alongside its first attempt.
       await untilAborted(this.#leftovers.ended(id), signal);
-      const resumed = healthCheck === "shell" ? await this.#resumeShell(id, options, context) : undefined;
+      const resumed = isResident(options) ? await this.#resumeResident(id, options, context) : undefined;
       const session = resumed ?? await startExec(id, options, context);
       this.#track(execId, session);
       return session;
@@ -117,39 +118,38 @@ export class Execs implements AsyncDisposable {
   }
 
   /**
-   * Kills all exec processes, except for detached ones and the shells of health checks, which the next agent
+   * Kills all exec processes, except for detached ones and the residents, which the next agent
    * resumes.
    */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#leftovers[Symbol.asyncDispose]();
     await Promise.all(
       [...this.#open.values()].map(({ options, session }) =>
-        options.healthCheck === "shell" || options.isDetached
-          ? session?.detach()
-          : session?.[Symbol.asyncDispose]()
+        isResident(options) || options.isDetached ? session?.detach() : session?.[Symbol.asyncDispose]()
       ),
     );
   }
 
   /**
-   * Returns the health check shell that an earlier agent left in the container, if it still runs with the
-   * same arguments. Otherwise kills that shell.
+   * Returns the resident that an earlier agent left in the container, if it still runs with the same arguments.
+   * Otherwise kills that resident.
    */
-  async #resumeShell(
+  async #resumeResident(
     id: string,
     options: ExecOptions,
     context: ExecContext,
   ): Promise<ExecSession | undefined> {
-    const shell = this.#leftovers.takeShell(id);
-    if (shell === undefined) return undefined;
-    const { execId, key } = shell;
+    const resident = this.#leftovers.takeResident(id, prefixOf(options));
+    if (resident === undefined) return undefined;
+    const { execId, key } = resident;
     const { root, log } = this.#options;
     try {
       const directory = `${root}/${id}/${execId}`;
-      const session = key === shellKey(options) && await resumeShell(id, { ...context, execId, directory });
+      const session = key === residentKey(options) &&
+        await resumeResident(id, { ...context, execId, directory });
       if (session) return session;
     } catch (error) {
-      log.debug("cannot resume the shell of a health check", { id, error: String(error) });
+      log.debug("cannot resume a process of an earlier agent", { id, error: String(error) });
     }
     await this.#leftovers.end(id, execId);
   }
@@ -177,4 +177,9 @@ export class Execs implements AsyncDisposable {
       this.#options.log.warn("cannot stop a process that exec started", { error: String(error) })
     );
   }
+}
+
+function prefixOf({ isHelper, healthCheck, endsGroup }: ExecOptions): string {
+  if (isHelper) return HELPER_PREFIX;
+  return healthCheck ? CHECK_PREFIX : endsGroup ? GROUP_PREFIX : "exec-";
 }

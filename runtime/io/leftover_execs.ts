@@ -4,7 +4,7 @@ import { AbortScope, untilAborted } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { Semaphore } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
-import { CHECK_PREFIX, GROUP_PREFIX, killGroup, removeDirectory, shellKeyIn } from "./exec.ts";
+import { CHECK_PREFIX, GROUP_PREFIX, killGroup, removeDirectory, residentKeyIn } from "./exec.ts";
 import { namesIn } from "./io_error.ts";
 import { TaskProcess } from "./task_process.ts";
 
@@ -28,13 +28,13 @@ interface Leftovers {
   /** Exec ids of the processes to kill. */
   execIds: string[];
   ending?: Promise<void>;
-  /** The shell that runs the container's health checks. It is left running for reuse. */
-  shell?: { execId: string; key: string };
+  /** The container's residents, which are left running, by the prefixes of their exec ids. */
+  residents: Map<string, { execId: string; key: string }>;
 }
 
 /**
  * Cleans up the exec processes that an earlier agent left behind. Kills them in the background, except for
- * one health check shell per container.
+ * the residents.
  */
 export class LeftoverExecs implements AsyncDisposable {
   readonly #options: LeftoverExecsOptions;
@@ -54,11 +54,12 @@ export class LeftoverExecs implements AsyncDisposable {
     const { root } = this.#options;
     const places = new Semaphore(CONCURRENT_CLEAN_UPS);
     for (const id of namesIn(root)) {
-      const found: Leftovers = { execIds: [] };
+      const found: Leftovers = { execIds: [], residents: new Map() };
       for (const execId of namesIn(`${root}/${id}`)) {
-        const key = found.shell === undefined ? shellKeyIn(`${root}/${id}/${execId}`) : undefined;
+        const prefix = execId.slice(0, execId.indexOf("-") + 1);
+        const key = found.residents.has(prefix) ? undefined : residentKeyIn(`${root}/${id}/${execId}`);
         if (key === undefined) found.execIds.push(execId);
-        else found.shell = { execId, key };
+        else found.residents.set(prefix, { execId, key });
       }
       this.#containers.set(id, found);
     }
@@ -78,14 +79,14 @@ export class LeftoverExecs implements AsyncDisposable {
   }
 
   /**
-   * Returns the health check shell that an earlier agent has left running in a container. Later calls return
-   * undefined. The caller must resume or kill the shell.
+   * Returns the resident with this prefix of its exec id that an earlier agent has left running in a container.
+   * Later calls return undefined. The caller must resume or kill the resident.
    */
-  takeShell(id: string): Leftovers["shell"] {
-    const found = this.#containers.get(id);
-    const shell = found?.shell;
-    delete found?.shell;
-    return shell;
+  takeResident(id: string, prefix: string): { execId: string; key: string } | undefined {
+    const residents = this.#containers.get(id)?.residents;
+    const resident = residents?.get(prefix);
+    residents?.delete(prefix);
+    return resident;
   }
 
   /**

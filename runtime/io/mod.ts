@@ -356,7 +356,7 @@ export class ContainerIo implements AsyncDisposable {
     return logs;
   }
 
-  /** Kills exec processes except for the shells of health checks, and stops trimming logs. Containers keep running and writing their logs. */
+  /** Kills exec processes except for helpers and the shells of health checks, and stops trimming logs. Containers keep running and writing their logs. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#stopped.abort();
     await this.#rotating;

@@ -2,6 +2,7 @@ import { Buffer } from "node:buffer";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
+import { INHERITED_PREFIX } from "../contract/helper.ts";
 import type { ExecOptions } from "../engine.ts";
 import { cannot } from "../lib/errors.ts";
 import type { LayerAccess } from "../oci/layered_fs.ts";
@@ -37,20 +38,22 @@ export const MAX_EXEC_BYTES = 1 << 20;
  * resource limits. It also has the container's user, unless `user` is given.
  */
 export function execProcessSpec(base: ProcessSpec, options: ExecOptions, user?: ContainerUser): ProcessSpec {
-  check(options);
+  checkExecOptions(options);
   const spec: ProcessSpec = { ...base, terminal: options.tty ?? false, args: [...options.args] };
   delete spec.consoleSize;
   if (options.tty && options.window) {
     spec.consoleSize = { width: options.window.columns, height: options.window.rows };
   }
   const terminal = options.tty ? ["TERM=xterm"] : [];
-  spec.env = mergeEnv([...terminal, ...base.env ?? []], options.env ?? []);
+  const inherited = (base.env ?? []).map((entry) => options.isHelper ? INHERITED_PREFIX + entry : entry);
+  spec.env = mergeEnv([...terminal, ...inherited], options.env ?? []);
   if (options.workingDirectory) spec.cwd = options.workingDirectory;
   if (user) spec.user = { uid: user.uid, gid: user.gid, additionalGids: [...user.groups] };
   return spec;
 }
 
-function check(options: ExecOptions): void {
+/** Throws `invalid` unless the arguments, variables and working directory are fit for a process. */
+export function checkExecOptions(options: Pick<ExecOptions, "args" | "env" | "workingDirectory">): void {
   const refuse = (reason: string) => {
     throw cannot(`exec "${options.args[0] ?? ""}"`, "invalid", reason);
   };

@@ -151,7 +151,9 @@ export class HostSpecBuilder {
         disks: container.diskBytesPerSecond === undefined ? undefined : await disksOf(input.mounts),
         appArmorProfile: await this.#appArmor.profile(container.security?.appArmor),
         kernel: Deno.osRelease(),
-        initProgram: container.process?.hasInit ? await findInitProgram() : undefined,
+        initProgram: container.isIdle || container.process?.hasInit
+          ? await findInitProgram(container)
+          : undefined,
       },
     );
     const { hostname, dns, dnsSearch, extraHosts, networkMode, networkRules } = container;
@@ -301,11 +303,14 @@ function pidsShare(): number {
 }
 
 /** Returns the path of this machine's init program for containers. Throws `precondition` if there is none. */
-async function findInitProgram(): Promise<string> {
-  for (const path of INIT_PROGRAMS) {
+async function findInitProgram({ isIdle }: ContainerSpec): Promise<string> {
+  // Only catatonit runs without a command.
+  for (const path of INIT_PROGRAMS.filter((each) => !isIdle || each.endsWith("/catatonit"))) {
     const info = await Deno.stat(path).catch(() => undefined); // the program is not installed
     if (info?.isFile) return path;
   }
-  const reason = "this node has neither catatonit nor tini (apt-get install catatonit)";
+  const reason = `this node has ${
+    isIdle ? "no catatonit" : "neither catatonit nor tini"
+  } (apt-get install catatonit)`;
   throw cannot("add an init process", "precondition", reason);
 }

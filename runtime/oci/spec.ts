@@ -119,7 +119,7 @@ export interface HostFiles {
 export function buildSpec(image: ImageProcess, request: OciOptions, context: SpecContext): RuntimeSpec {
   check(request, context);
   const args = [...image.entrypoint, ...request.args.length > 0 ? request.args : image.cmd];
-  if (args.length === 0 || args[0] === "") {
+  if (!request.isIdle && (args.length === 0 || args[0] === "")) {
     throw invalid(request.id, "the image names no command, and none is given");
   }
   // HOME is not set here, because the runtime adds it for the user of each process.
@@ -141,7 +141,9 @@ export function buildSpec(image: ImageProcess, request: OciOptions, context: Spe
     process: {
       terminal: request.tty,
       user: context.user,
-      args: context.initProgram === undefined ? args : [INIT_PATH, "--", ...args],
+      args: context.initProgram === undefined
+        ? args
+        : [INIT_PATH, ...request.isIdle ? ["-P"] : ["--", ...args]],
       env,
       cwd: image.workingDir.startsWith("/") ? image.workingDir : `/${image.workingDir}`,
       capabilities: capabilitySets(request.security, context.user),

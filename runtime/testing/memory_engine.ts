@@ -30,6 +30,7 @@ import { cannot, type RuntimeErrorCode } from "../lib/errors.ts";
 import { KeyedLock } from "../lib/locks.ts";
 import { mergeEnv } from "../oci/spec.ts";
 import { chooseAccelerator, parseVmSelection, VM_RUNTIME, vmError } from "../vm/selection.ts";
+import { lazyHelper } from "../sandbox/testing.ts";
 import { MemoryMeasures } from "./memory_measures.ts";
 
 export interface MemoryEngineOptions {
@@ -121,6 +122,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   readonly #last = new Map<string, ContainerMetrics>();
   readonly #used = new Map<string, Partial<ContainerMetrics>>();
   readonly #events = new MemoryEvents();
+  readonly #helpers = new Set<ProcessSession>();
   readonly #changed = new Set<() => void>();
   readonly #nowMs: () => number;
   #nextPid = 1000;
@@ -431,6 +433,22 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     return memoryProcess(this.onExec(id, options), { ...options, pid: this.#nextPid++ });
   }
 
+  async openHelper(id: string, signal: AbortSignal): Promise<ProcessSession> {
+    await this.#begin("openHelper", id, signal);
+    const { info, spec } = this.#entry("exec in", id);
+    if (info.status !== "running" || !spec.hasHelper) {
+      const reason = spec.hasHelper ? "it is not running" : "it has no helper";
+      throw cannot(`exec in container "${id}"`, "precondition", reason);
+    }
+    const session = lazyHelper(spec.env);
+    this.#helpers.add(session);
+    void this.#events.exitOf(id).then(async () => {
+      await session[Symbol.asyncDispose]();
+      this.#helpers.delete(session);
+    });
+    return session;
+  }
+
   async attach(id: string, options: AttachOptions): Promise<ProcessSession> {
     await this.#begin("attach", id, options.signal);
     const { info, spec } = this.#entry("attach to", id);
@@ -472,7 +490,9 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     return { version: "memory", socket: "/memory/containerd.sock", isPrivate: true };
   }
 
-  async [Symbol.asyncDispose](): Promise<void> {}
+  async [Symbol.asyncDispose](): Promise<void> {
+    for (const session of this.#helpers) await session[Symbol.asyncDispose]();
+  }
 
   // ---- Simulated events.
 

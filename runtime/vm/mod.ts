@@ -48,8 +48,8 @@ import {
 } from "./suspension.ts";
 
 /**
- * Maximum number of concurrent exec processes in a virtual machine, not counting the health check. Each takes
- * memory outside of the container's limit. Beyond this number, an exec gets `resource_exhausted`.
+ * Maximum number of concurrent exec processes in a virtual machine, not counting the health check and the helper.
+ * Each takes memory outside of the container's limit. Beyond this number, an exec gets `resource_exhausted`.
  */
 export const MAX_VM_EXECS = 16;
 
@@ -269,12 +269,13 @@ export class VirtualMachines {
   execRelay(id: string, overrides: ProcessSpec = {}): ExecRelay {
     const state = this.#state(id);
     return {
-      prepare: (execId, { process, endsGroup, healthCheck }) => {
-        if (!healthCheck && [...this.#execs.values()].filter((each) => each === id).length >= MAX_VM_EXECS) {
+      prepare: (execId, { process, endsGroup, healthCheck, isHelper }) => {
+        const isCounted = !healthCheck && !isHelper;
+        if (isCounted && [...this.#execs.values()].filter((each) => each === id).length >= MAX_VM_EXECS) {
           const reason = `its virtual machine runs ${MAX_VM_EXECS} exec processes already; stop one of them`;
           throw cannot(`exec in "${id}"`, "exhausted", reason);
         }
-        if (!healthCheck) this.#execs.set(execId, id);
+        if (isCounted) this.#execs.set(execId, id);
         state.create(`${execId}.json`, specJson(guestProcess({ ...process, ...overrides })));
         state.create(`${execId}.start`);
         return { ...supervisorProcess(process, [execId, ...endsGroup ? ["group"] : []]) };

@@ -1,5 +1,6 @@
 import { createHash } from "node:crypto";
 import { fileURLToPath } from "node:url";
+import { bundle } from "../../../runtime/deno/bundle.ts";
 import { libc } from "../../../runtime/deno/c_library.ts";
 import { executablePath } from "../../../runtime/deno/executable_path.ts";
 import { moduleUrl } from "../../../runtime/deno/modules.ts";
@@ -74,7 +75,7 @@ export async function proxyProgram(scratchDir: string): Promise<ProxyProgram> {
   const dir = isSource ? scratchDir : here;
   const hash = createHash("sha256").update([executablePath(), Deno.version.deno, here, ENTER].join());
   for (const [script, source] of Object.entries(SCRIPTS)) {
-    if (isSource) await bundle(source, { cwd: here, to: `${dir}/${script}` });
+    if (isSource) await bundle(`${here}${source}`, `${dir}/${script}`);
     hash.update(Deno.readFileSync(`${dir}/${script}`));
   }
   if (!isSource) hash.update(Deno.readFileSync(`${dir}/build.json`));
@@ -140,15 +141,4 @@ function closeFilesOnExec(): void {
   for (const { name } of Deno.readDirSync("/proc/self/fd")) {
     if (Number(name) > 2) libc.fcntl(Number(name), F_SETFD, FD_CLOEXEC);
   }
-}
-
-async function bundle(source: string, { cwd, to }: { cwd: string; to: string }): Promise<void> {
-  const { code, stderr } = await runCommand({
-    program: Deno.execPath(),
-    args: ["bundle", "--quiet", "--platform", "deno", "-o", to, source],
-    env: Deno.env.toObject(),
-    cwd,
-    timeoutMs: COMMAND_TIMEOUT_MS,
-  });
-  if (code !== 0) throw new Error(`Cannot bundle the proxy's "${source}": ${stderr.trim()}`);
 }

@@ -1,0 +1,81 @@
+/** The helper: the program inside a sandbox that serves the agent's calls on its standard streams. */
+
+import { reasonOf, RuntimeError } from "../../lib/errors.ts";
+import { Call, decodeJson, encodeJson, HELPER_VERSION, type Request } from "../calls.ts";
+import { encodeFrame, type Frame, FrameDecoder, MAX_DATA_BYTES, MAX_REQUEST_BYTES } from "../frames.ts";
+import { readFile, writeFile } from "./files.ts";
+import { Processes } from "./processes.ts";
+import { checked, Pipe, Poller, systemError } from "./system.ts";
+
+const poller = new Poller();
+const output = new Pipe(1, poller);
+const processes = new Processes(poller);
+const calls = new Map<number, Call>();
+
+Deno.addSignalListener("SIGCHLD", () => processes.reap());
+void poller.run();
+const decoder = new FrameDecoder(MAX_REQUEST_BYTES);
+for await (const chunk of new Pipe(0, poller).chunks(new Uint8Array(MAX_DATA_BYTES))) {
+  for (const frame of decoder.decode(chunk)) receive(frame);
+}
+for (const callId of calls.keys()) close(callId);
+Deno.exit(0);
+
+function receive(frame: Frame): void {
+  if (frame.kind === "hello") {
+    for (const callId of calls.keys()) close(callId);
+    void output.write(frame.payload);
+    void write({ kind: "hello", callId: 0, payload: encodeJson({ version: HELPER_VERSION }) });
+  } else if (frame.kind === "open") void serve(frame);
+  else if (frame.kind === "close") close(frame.callId);
+  else calls.get(frame.callId)?.accept(frame);
+}
+
+function write(frame: Frame): Promise<void> {
+  return output.write(encodeFrame(frame));
+}
+
+function close(callId: number): void {
+  calls.get(callId)?.discard(new RuntimeError("canceled", "canceled"));
+  calls.delete(callId);
+}
+
+async function serve(opening: Frame): Promise<void> {
+  const { callId } = opening;
+  const call = new Call(callId, write);
+  calls.set(callId, call);
+  const result = await handle(decodeJson(opening) as Request, call).catch(failure);
+  await call.send("end", encodeJson(result ?? {}));
+  // A new agent may have given this id to another call.
+  if (calls.get(callId) === call) close(callId);
+}
+
+async function handle(request: Request, call: Call): Promise<object | void> {
+  switch (request.method) {
+    case "start":
+      return await processes.start(request.command, call);
+    case "connect":
+      return await processes.get(request.pid).follow(call);
+    case "list":
+      return await processes.list(call);
+    case "kill":
+      return void checked(processes.get(request.pid).kill(request.signalNumber));
+    case "resize":
+      return processes.get(request.pid).resize(request.window);
+    case "writeInput":
+      return await processes.get(request.pid).writeInput(call, request);
+    case "readFile":
+      return await readFile(request.path, call);
+    case "writeFile":
+      return await writeFile(request.path, call);
+    default:
+      throw new RuntimeError("precondition", "the sandbox is older than this feature; create a new one");
+  }
+}
+
+/** Returns the result of a failed call. Deno's errors have their `errno` only in their text. */
+function failure(error: unknown): object {
+  const number = error instanceof RuntimeError ? undefined : /\(os error (\d+)\)/.exec(reasonOf(error))?.[1];
+  const known = number === undefined ? error : systemError(Number(number));
+  return { error: { code: known instanceof RuntimeError ? known.code : "failed", reason: reasonOf(known) } };
+}
