@@ -320,7 +320,8 @@ export class Creation {
     const { security } = this.#spec;
     const inGuest = this.#runtime.vm &&
       { security: { ...security, seccomp: security?.seccomp ?? "unconfined" } };
-    const helper = this.#spec.hasHelper ? [await this.#context.helperCopies.mount()] : [];
+    const asDisk = this.#runtime.vm !== undefined && this.#runtime.vm.virtiofsd === undefined;
+    const helper = this.#spec.hasHelper ? [await this.#context.helperCopies.mount({ asDisk })] : [];
     this.#built = await this.#context.specs.build({
       container: { ...this.#spec, ...this.#inherited, ...inGuest },
       image: this.#image,

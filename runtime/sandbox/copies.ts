@@ -3,18 +3,18 @@ import { fileURLToPath } from "node:url";
 import { HELPER_PATH } from "../contract/helper.ts";
 import { bundle } from "../deno/bundle.ts";
 import { moduleUrl } from "../deno/modules.ts";
-import { runCommand } from "../lib/command.ts";
 import { sha256Hex } from "../lib/digests.ts";
-import { cannot, isDiskFull, reasonOf } from "../lib/errors.ts";
+import { bareReason, cannot, isDiskFull } from "../lib/errors.ts";
 import { directories, exists, removeAll, syncDirectory, syncTree } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
 import type { SpecMount } from "../oci/spec.ts";
+import { writeReadOnlyDisk } from "../vm/modules_disk.ts";
+import { librariesOf } from "../vm/programs.ts";
 
 /** Name of the bundled program, both beside the executable's other scripts and in a copy. */
 const SCRIPT = "sandbox_helper.js";
 /** Name of the file in which a copy says how it is started. An upgraded agent can thus restart an older helper. */
 const LAUNCH_FILE = "launch.json";
-const COMMAND_TIMEOUT_MS = 120_000;
 
 /**
  * Deno's arguments for the helper. A small young generation and a single thread of V8 save memory and processes, which
@@ -46,17 +46,22 @@ export class HelperCopies {
     this.#root = `${dataDir}/helpers`;
   }
 
-  /** Returns the mount of this agent's copy, which the first call writes. */
-  mount(): Promise<SpecMount> {
+  /**
+   * Returns the mount of this agent's copy, which the first call writes. With `asDisk`, its source is a disk image with the
+   * files, for a virtual machine that cannot mount directories.
+   */
+  mount({ asDisk }: { asDisk: boolean }): Promise<SpecMount> {
     return this.#lock.run(async () => {
       try {
         this.#current ??= await this.#write();
+        if (asDisk) await writeDisk(this.#current);
       } catch (cause) {
         const code = isDiskFull(cause) ? "exhausted" : "failed";
-        throw cannot(`copy the helper of sandboxes to "${this.#root}"`, code, reasonOf(cause), { cause });
+        throw cannot(`copy the helper of sandboxes to "${this.#root}"`, code, bareReason(cause), { cause });
       }
       const options = ["bind", "rprivate", "ro", "nosuid", "nodev"];
-      return { type: "bind", source: `${this.#current}/files`, destination: HELPER_PATH, options };
+      const source = `${this.#current}/${asDisk ? "disk" : "files"}`;
+      return { type: "bind", source, destination: HELPER_PATH, options };
     });
   }
 
@@ -121,17 +126,19 @@ export class HelperCopies {
   }
 }
 
+/** Adds a disk image with its files to a copy, unless it has one. */
+async function writeDisk(copy: string): Promise<void> {
+  const [path, draft] = [`${copy}/disk`, `${copy}/disk.draft`];
+  if (await exists(path)) return;
+  await removeAll(draft);
+  await writeReadOnlyDisk(path, { root: `${copy}/files`, draft, find: (name) => name });
+}
+
 /** Returns the paths of this process's executable, its loader and its libraries, by their names in a copy. */
 async function denoFiles(): Promise<Record<string, string>> {
   // This path works even after an upgrade has replaced the executable.
   const executable = `${await Deno.realPath("/proc/self")}/exe`;
-  const { code, stdout, stderr } = await runCommand({
-    program: "ldd",
-    args: [executable],
-    timeoutMs: COMMAND_TIMEOUT_MS,
-  });
-  if (code !== 0) throw new Error(`ldd has failed: ${stderr.trim()}`);
-  const libraries = [...stdout.matchAll(/(\/\S+) \(0x/g)].map(([, path]) => [basename(path), path]);
+  const libraries = (await librariesOf([executable], (name) => name)).map((path) => [basename(path), path]);
   return { helper: executable, ...Object.fromEntries(libraries) };
 }
 

@@ -54,6 +54,8 @@ export interface Machine {
    * Only for privileged guests.
    */
   dockerDataIndex?: number;
+  /** Path of the read-only disk with the helper of a sandbox, which the guest mounts at that same path. Only for Firecracker. */
+  helperDisk?: string;
 }
 
 /** What differs between virtual machine monitors (VMMs). */
@@ -156,12 +158,12 @@ function cloudHypervisorModules({ vmmVersion }: Machine): string {
   return hasImageType ? `${disk},image_type=raw` : disk;
 }
 
-const FIRECRACKER_MODULES = {
-  drive_id: "modules",
-  path_on_host: VMM_PATHS.modules,
-  is_root_device: false,
-  is_read_only: true,
-};
+/** Returns Firecracker's read-only drives. The guest names them in this order, after its root. */
+function readOnlyDrives({ isPrivileged, helperDisk }: Machine): object[] {
+  return Object.entries({ modules: isPrivileged && VMM_PATHS.modules, helper: helperDisk })
+    .filter(([, path]) => path)
+    .map(([id, path]) => ({ drive_id: id, path_on_host: path, is_root_device: false, is_read_only: true }));
+}
 
 const firecracker: VmDriver = {
   program: () => "firecracker",
@@ -184,7 +186,7 @@ const firecracker: VmDriver = {
         is_read_only: false,
         // The default cache type would ignore the guest's fsync.
         cache_type: "Writeback",
-      }, ...machine.isPrivileged ? [FIRECRACKER_MODULES] : []],
+      }, ...readOnlyDrives(machine)],
       "balloon": { amount_mib: 0, deflate_on_oom: false, free_page_reporting: true },
       "network-interfaces": TAPS.map(({ name, mac }) => ({
         iface_id: name,
@@ -230,6 +232,9 @@ function kernelArguments(machine: Machine, own: readonly string[]): string {
     ...own,
     ...machine.isPrivileged ? [`vm_modules=${own.includes("vm_root=disk") ? "vdb" : "vda"}`] : [],
     ...machine.dockerDataIndex === undefined ? [] : [`vm_docker_data=${machine.dockerDataIndex}`],
+    ...machine.helperDisk === undefined
+      ? []
+      : [`vm_helper=${machine.helperDisk} vm_helper_disk=${machine.isPrivileged ? "vdc" : "vdb"}`],
     `vm_address=${address} vm_gateway=${gateway} vm_control=${CONTROL_TAP.guestAddress}`,
     `vm_address6=${address && ipv6Of(address)} vm_has_ipv6=${machine.hasIpv6 ? 1 : 0}`,
   ].join(" ");

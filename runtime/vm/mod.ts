@@ -9,6 +9,7 @@ import { existsSync, readdirSync } from "node:fs";
 import { constants } from "node:os";
 import { basename, dirname } from "node:path";
 import { specJson } from "../containerd/any.ts";
+import { HELPER_PATH } from "../contract/helper.ts";
 import { diskLevelOf, type Reclaim } from "../kernel/disk_level.ts";
 import type { ContainerUsage } from "../engine.ts";
 import type { ExecRelay } from "../io/exec.ts";
@@ -353,6 +354,8 @@ export class VirtualMachines {
     const canSuspend = vm.suspendBlocker === undefined;
     const isPrivileged = vm.boot.modules !== undefined;
     const dockerData = isPrivileged ? dockerDataIndex(spec) : undefined;
+    const helper = spec.mounts.findIndex(({ destination }) => destination === HELPER_PATH);
+    const helperDisk = virtiofsd === undefined && helper >= 0 ? sharedPath(helper) : undefined;
     const { args, config } = DRIVERS[vm.provider].launch({
       architecture: Deno.build.arch,
       accelerator,
@@ -367,6 +370,7 @@ export class VirtualMachines {
       tscKHz: accelerator === "emulation" ? tscKHz(Deno.readTextFileSync("/proc/cpuinfo")) : undefined,
       isPrivileged,
       dockerDataIndex: dockerData,
+      helperDisk,
     });
     const unprivileged = [
       `--reuid=${TAP_USER}`,
@@ -391,7 +395,7 @@ export class VirtualMachines {
         `sync_seconds=${GUEST_SYNC_MS / 1000}\n` +
         `docker_data=${dockerData === undefined ? "" : sharedPath(dockerData)}\n` +
         `can_suspend=${canSuspend ? 1 : ""} vmm_user=${TAP_USER} max_files=${MAX_WATCHED_FILES}\n` +
-        `resolv_conf=${sharedPath(resolvConf)}\n` +
+        `resolv_conf=${sharedPath(resolvConf)} helper_disk=${helperDisk ?? ""}\n` +
         commandLine`vmm=(${vmm})\nvirtiofsd=(${files})\n`,
     );
     state.create("main.json", specJson(guestSpec(spec, { isPrivileged })));

@@ -23,10 +23,9 @@ export async function writeModulesDisk(
   path: string,
   { source, release, find }: { source: string; release: string; find: FindProgram },
 ): Promise<void> {
-  const [depmod, mke2fs, tools] = [find("depmod"), find("mkfs.ext4"), TOOLS.map(find)];
+  const [depmod, tools] = [find("depmod"), TOOLS.map(find)];
   const draft = `${path}.draft`;
   const root = `${draft}/lib/modules`;
-  const image = `${draft}/image`;
   await removeAll(draft);
   try {
     for (const name of [release, ".tools"]) await Deno.mkdir(`${root}/${name}`, { recursive: true });
@@ -42,14 +41,22 @@ export async function writeModulesDisk(
       await Deno.copyFile(file, `${root}/.tools/${basename(file)}`);
     }
     await outputOf(find("chmod"), ["-R", "a+rX", root]);
-    const usedMiB = parseInt(await outputOf(find("du"), ["-sm", "--apparent-size", root]));
-    const format = ["-q", "-t", "ext4", "-b", "4096", "-i", "16384", "-O", "^has_journal"];
-    await outputOf(mke2fs, [...format, "-d", root, image, `${2 * usedMiB + 64}M`]);
-    await Deno.chmod(image, 0o444);
-    await syncFile(image);
-    await Deno.rename(image, path);
-    await syncDirectory(dirname(path));
+    await writeReadOnlyDisk(path, { root, draft: `${draft}/image`, find });
   } finally {
     await removeAll(draft);
   }
+}
+
+/** Writes an ext4 image with the files in `root` to the path `draft`, and then renames it. Throws `precondition`. */
+export async function writeReadOnlyDisk(
+  path: string,
+  { root, draft, find }: { root: string; draft: string; find: FindProgram },
+): Promise<void> {
+  const usedMiB = parseInt(await outputOf(find("du"), ["-sm", "--apparent-size", root]));
+  const format = ["-q", "-t", "ext4", "-b", "4096", "-i", "16384", "-O", "^has_journal"];
+  await outputOf(find("mkfs.ext4"), [...format, "-d", root, draft, `${2 * usedMiB + 64}M`]);
+  await Deno.chmod(draft, 0o444);
+  await syncFile(draft);
+  await Deno.rename(draft, path);
+  await syncDirectory(dirname(path));
 }

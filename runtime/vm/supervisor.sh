@@ -19,7 +19,8 @@
 set -u
 # Sets these variables: guest (the guest's address), boot_seconds, sync_seconds, and the commands vmm and
 # virtiofsd. virtiofsd is empty if the root is a disk. docker_data is the directory with Docker's disk image,
-# or empty. For suspend.sh, also sets can_suspend (empty for no), vmm_user, max_files and resolv_conf.
+# or empty. helper_disk is the mount that the guest gets as a disk, or empty.
+# For suspend.sh, also sets can_suspend (empty for no), vmm_user, max_files and resolv_conf.
 source /state/settings
 
 readonly MAX_LINE=300 CONSOLE_LINES=20 USAGE_SECONDS=2 LAST_USAGE_SECONDS=10 FREE_DISK_MIB=8192
@@ -150,7 +151,8 @@ run_main() {
   trap '' PIPE
   # Without virtiofs, secrets and the files in /etc are copied to the guest's memory.
   if ((${#virtiofsd[@]} == 0)); then
-    tar -c --numeric-owner -C /share mounts | "${SSH[@]}" /bin/gnutar -x --numeric-owner -C /share || return $FAILED
+    tar -c --numeric-owner --anchored --exclude="${helper_disk#/share/}" -C /share mounts |
+      "${SSH[@]}" /bin/gnutar -x --numeric-owner -C /share || return $FAILED
   fi
   start main || return $FAILED
   [[ $answer != started ]] || store_usage

@@ -128,6 +128,30 @@ Deno.test("a privileged guest's VMM gets nothing but a read-only disk", () => {
   }
 });
 
+Deno.test("Firecracker gets the helper as its last disk, read-only, and the guest knows that disk's name", () => {
+  for (const isPrivileged of [false, true]) {
+    const { config } = DRIVERS.firecracker.launch({
+      ...MACHINE,
+      isPrivileged,
+      helperDisk: "/share/mounts/7",
+    });
+    const { drives, "boot-source": boot } = config as {
+      drives: object[];
+      "boot-source": { boot_args: string };
+    };
+    const drive = {
+      drive_id: "helper",
+      path_on_host: "/share/mounts/7",
+      is_root_device: false,
+      is_read_only: true,
+    };
+    assert.deepEqual(drives.at(-1), drive);
+    assert.ok(
+      boot.boot_args.includes(`vm_helper=/share/mounts/7 vm_helper_disk=vd${"abc"[drives.length - 1]} `),
+    );
+  }
+});
+
 Deno.test("a guest that needs KVM is not emulated, even where that is allowed", () => {
   const node = { kvmProblem: "it is missing", canEmulate: true, allowsEmulation: true };
   const strict = parseVmSelection({ accelerator: "kvm" });

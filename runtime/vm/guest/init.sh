@@ -64,6 +64,10 @@ limit_cached_files() {
 if [ "$vm_root" = disk ]; then
   mkdir /share/rootfs
   mount -t ext4 /dev/vda /share/rootfs
+  if [ -n "${vm_helper-}" ]; then
+    mkdir -p "$vm_helper"
+    mount -t ext4 -o ro "/dev/$vm_helper_disk" "$vm_helper"
+  fi
 else
   mount -t virtiofs share /share
   # Access each of these directories once, which makes virtiofs mount it. They must stay mounted, because
