@@ -62,6 +62,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
 const SUBSYSTEMS: Record<string, readonly string[]> = {
   node: [],
   api: [],
+  sandboxes: ["pools"],
   operations: [
     "monitoring",
     "history",
@@ -81,7 +82,7 @@ const SUBSYSTEMS: Record<string, readonly string[]> = {
   ],
   apps: [],
   calls: [],
-  scheduling: ["moves", "placement", "cron", "workers"],
+  scheduling: ["pools", "moves", "placement", "cron", "workers"],
   storage: ["scope_disks", "managed_directories", "mirrors", "backups", "images", "volumes"],
   network: ["ingress", "certificates", "tunnel", "discovery", "ports"],
   trust: ["usage", "proof", "beacon", "policy"],

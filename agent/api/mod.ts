@@ -128,6 +128,7 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
   const view = {
     find: cluster.view.find.bind(cluster.view),
     isSchedule: cluster.view.isSchedule.bind(cluster.view),
+    isPool: cluster.view.isPool.bind(cluster.view),
     apps: desired.apps,
   };
   await using stack = new AsyncDisposableStack();

@@ -27,7 +27,7 @@ import { hasScopeSyntax, scopeCovers } from "../spec/scope_names.ts";
 const LIKE_ID = /^[0-9a-f]+$/;
 
 /** The cluster data that is needed to check whether an object is in a token's scope. */
-export interface ScopeView extends Pick<ClusterView, "find" | "isSchedule"> {
+export interface ScopeView extends Pick<ClusterView, "find" | "isSchedule" | "isPool"> {
   apps: Pick<AppStore, "names" | "releases" | "directories" | "shares">;
 }
 
@@ -65,7 +65,7 @@ class TokenScope implements Scope {
   }
 
   workload(idOrName: string): string {
-    if (this.#view.isSchedule(idOrName)) throw noWorkload(idOrName);
+    if (this.#view.isSchedule(idOrName) || this.#view.isPool(idOrName)) throw noWorkload(idOrName);
     try {
       const { workload } = this.#view.find(idOrName);
       const owner = nameOf(workload.sourceRequest) ?? "";

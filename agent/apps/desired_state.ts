@@ -3,18 +3,20 @@ import type { Member } from "../cluster/mod.ts";
 import type { RunVotes } from "../scheduling/cron/electors.ts";
 import { openRunVotes } from "../scheduling/cron/mod.ts";
 import { ScheduleRecords } from "../scheduling/cron/schedule_records.ts";
+import { PoolRecords } from "../scheduling/pools/pool_records.ts";
 import type { RequiredImages } from "../storage/images/image_garbage.ts";
 import type { NodeContext } from "../subsystem.ts";
 import { AppStore } from "./store/app_store.ts";
 import { requiredImages, secretUsers } from "./in_use.ts";
 
 /**
- * The stored applications and schedules. Lower subsystems read them too, so they are opened before those
+ * The stored applications, schedules and pools. Lower subsystems read them too, so they are opened before those
  * subsystems.
  */
 export interface DesiredState {
   apps: AppStore;
   schedules: ScheduleRecords;
+  pools: PoolRecords;
   /** This node's votes on which node starts each scheduled run. */
   runVotes: RunVotes;
   /** Returns the images that the cluster's workloads, schedules and applications need. */
@@ -29,11 +31,13 @@ export async function openDesiredState(
 ): Promise<DesiredState> {
   const apps = new AppStore(records, log);
   const schedules = new ScheduleRecords(records);
+  const pools = new PoolRecords(records);
   return {
     apps,
     schedules,
+    pools,
     runVotes: await openRunVotes(dir),
-    requiredImages: (core) => requiredImages({ core, schedules, apps }),
-    secretUsers: (core) => secretUsers({ core, schedules, apps }),
+    requiredImages: (core) => requiredImages({ core, schedules, pools, apps }),
+    secretUsers: (core) => secretUsers({ core, schedules, pools, apps }),
   };
 }

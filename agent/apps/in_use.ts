@@ -8,6 +8,8 @@ import { imageKey, type RequiredImages } from "../storage/images/image_garbage.t
 import type { ScheduleRecords } from "../scheduling/cron/schedule_records.ts";
 import { requestedSecrets } from "../cluster/secrets/requested_secrets.ts";
 import { imagesOf } from "../spec/mounted_images.ts";
+import type { PoolRecords } from "../scheduling/pools/pool_records.ts";
+import { isPoolMember } from "../spec/pool_members.ts";
 
 /**
  * Number of versions of a service's image that each node keeps, so that a rollback needs no download.
@@ -19,12 +21,14 @@ const KEPT_VERSIONS = 2;
 interface Users {
   core: Pick<ClusterCore, "list">;
   schedules: Pick<ScheduleRecords, "list">;
+  pools: Pick<PoolRecords, "list">;
   apps: AppStore;
 }
 
 /** Returns the images that workloads, schedules and applications of the cluster need. */
-export async function requiredImages({ core, schedules, apps }: Users): Promise<RequiredImages> {
-  const current = new Set(schedules.list().flatMap(({ request }) => imagesOf(request).map(imageKey)));
+export async function requiredImages({ core, schedules, pools, apps }: Users): Promise<RequiredImages> {
+  const templates = [...schedules.list(), ...pools.list()];
+  const current = new Set(templates.flatMap(({ request }) => imagesOf(request).map(imageKey)));
   const history = new Set<string>();
   // Keep the images of all workloads in the cluster, not only of those on this node. If a workload's node
   // fails, this node may have the only remaining copy of the image.
@@ -55,7 +59,7 @@ export async function requiredImages({ core, schedules, apps }: Users): Promise<
 }
 
 /** Returns the names of the workloads, services and schedules that use each secret. */
-export function secretUsers({ core, schedules, apps }: Users): Map<string, string[]> {
+export function secretUsers({ core, schedules, pools, apps }: Users): Map<string, string[]> {
   const users = new Map<string, Set<string>>();
   const add = (user: string, request: VmSpawnRequest | undefined) => {
     for (const secret of request === undefined ? [] : requestedSecrets(request)) {
@@ -65,11 +69,12 @@ export function secretUsers({ core, schedules, apps }: Users): Map<string, strin
   for (const { workload } of core.list()) {
     const { id, sourceRequest } = workload;
     const { name, replica } = sourceRequest ?? {};
-    if (!hasEnded(workload)) {
+    if (!hasEnded(workload) && !isPoolMember(sourceRequest)) {
       add(replica === undefined ? name || id : `${replica.application}/${replica.service}`, sourceRequest);
     }
   }
   for (const { id, request } of schedules.list()) add(`schedule ${request.name || id}`, request);
+  for (const { name, request } of pools.list()) add(`pool ${name}`, request);
   for (const application of apps.names) {
     // A service counts as using its secrets even while none of its replicas is running.
     for (const revision of [apps.record(application)?.revision, apps.rollout(application)?.value.serving]) {

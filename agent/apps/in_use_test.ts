@@ -10,6 +10,7 @@ Deno.test("failed updates do not displace the image that a rollback needs", asyn
   const { current, history } = await requiredImages(fake<Parameters<typeof requiredImages>[0]>({
     core: { list: () => [] },
     schedules: { list: () => [] },
+    pools: { list: () => [] },
     apps: {
       names: new Set(["shop"]),
       revisions: { summaries: () => summaries, unreadable: () => new Set() },

@@ -4,13 +4,14 @@ import {
   type Node,
   NodeSchema,
   type NodesStateResponse,
+  NodeStateResponseSchema,
   type VmSpawnRequest,
   type VmSpawnResponse,
   VolumeOutcomeSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerEngine, CreateOptions } from "../../runtime/engine.ts";
 import { allDone } from "../../runtime/lib/async.ts";
-import { cannot, isUnreachable } from "../../runtime/lib/errors.ts";
+import { cannot, isUnreachable, RuntimeError } from "../../runtime/lib/errors.ts";
 import { concatBytes } from "../../runtime/lib/streams.ts";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { GUEST_SYNC_MS } from "../../runtime/vm/mod.ts";
@@ -35,6 +36,10 @@ import { DEFAULT_GRACE_MS, MAX_DRAIN_MS } from "../spec/limits.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import { logOwner, type WorkloadManager } from "../workloads/manager.ts";
 import type { LogSearch } from "./log_search.ts";
+import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import type { PoolRecords } from "../scheduling/pools/pool_records.ts";
+import { membersOf, poolState } from "../scheduling/pools/pool_states.ts";
+import { isPoolMember } from "../spec/pool_members.ts";
 
 /**
  * How long another node may take to remove a stopped workload, in milliseconds. A slow machine needs more
@@ -53,6 +58,8 @@ export interface ClusterCallsOptions {
   placer: Pick<Placer, "spawn">;
   logs: Pick<LogSearch, "locate">;
   schedules: Pick<ScheduleRecords, "find" | "remove">;
+  pools: Pick<PoolRecords, "find" | "list" | "remove">;
+  core: Pick<ClusterCore, "list">;
   reportState: ReportState;
   scheduleStates: Pick<ScheduleStates, "addTo">;
 }
@@ -82,7 +89,7 @@ export class ClusterCalls {
    * If the node is down, publishes a tombstone. The node stops its instance after it has rejoined the cluster. If the node is
    * considered alive but is unreachable, publishes a tombstone and throws `unavailable`.
    *
-   * If `idOrName` is a schedule, removes the schedule, and stops its runs.
+   * If `idOrName` is a schedule, removes the schedule, and stops its runs. Likewise for a pool and its members.
    */
   async stop(
     idOrName: string,
@@ -95,6 +102,8 @@ export class ClusterCalls {
       await allDone(view.runsOf(schedule.id).map(({ workload }) => this.stop(workload.id, options)));
       return create(NodeSchema);
     }
+    const pool = this.#options.pools.find(idOrName);
+    if (pool !== undefined) return await this.#removePool(pool.name, options);
     const { isSelf, isLive, nodeId, nodeName, workload: { id, generation, sourceRequest } } = view.find(
       idOrName,
     );
@@ -152,10 +161,26 @@ export class ClusterCalls {
     }
   }
 
+  async #removePool(name: string, { by }: OnBehalf): Promise<Node> {
+    const { pools, core } = this.#options;
+    await pools.remove(name);
+    await allDone(
+      membersOf(name, core).map(({ workload }) =>
+        this.stop(workload.id, { by }).catch((error) => {
+          // Each node also removes its unclaimed members by itself.
+          if (!(error instanceof RuntimeError && error.code === "not-found")) throw error;
+        })
+      ),
+    );
+    return create(NodeSchema);
+  }
+
   list(): NodesStateResponse {
-    const { view, scheduleStates, reportState } = this.#options;
+    const { view, scheduleStates, pools, core, reportState } = this.#options;
     const listed = view.list();
     const states = listed.states.map((node) => ({ ...node, workloads: node.workloads.map(reportState) }));
+    const workloads = pools.list().map((pool) => poolState(pool, core));
+    if (workloads.length > 0) states.push(create(NodeStateResponseSchema, { node: {}, workloads }));
     return scheduleStates.addTo({ ...listed, states });
   }
 
@@ -218,7 +243,8 @@ export class LocalCalls {
     // status. An application's controller would treat the hidden replica as removed, stop the replica's
     // dependencies too early, and report the removal as complete.
     await local.publish();
-    driver.tombstone({ id, generation: BigInt(record.generation) });
+    // A pool's member has no other instance, and the tombstones of sandboxes would displace all others.
+    if (!isPoolMember(record.request)) driver.tombstone({ id, generation: BigInt(record.generation) });
     await stopped;
     const volumes = await manager.volumesOf(workload);
     const { node } = this;

@@ -22,6 +22,7 @@ Deno.test("a workload is stopped for good even if its node does not answer the c
       },
       driver: { tombstone: ({ id }: { id: string }) => stopped.push(id) },
       schedules: { find: () => undefined },
+      pools: { find: () => undefined },
     }));
     await assert.rejects(calls.stop("w"), {
       code: "unavailable",
@@ -44,6 +45,7 @@ Deno.test("a stop waits for a slow node, and for the removal of volumes as long 
     network: { client: fakeClients(ClusterService, () => ({ stop })) },
     states: { catchUp: () => Promise.resolve() },
     schedules: { find: () => undefined },
+    pools: { find: () => undefined },
   }));
   await calls.stop("w", { removeVolumes: true });
   await calls.stop("w", { graceMs: 1_000 });

@@ -68,6 +68,7 @@ import { terminalService } from "./terminal_service.ts";
 import { clusterWorkloads, type LocalWorkloads, WorkloadApi } from "./workload_service.ts";
 import { withListing } from "../spec/labels.ts";
 import { ScopedEvents } from "../cluster/state/scoped_events.ts";
+import type { PoolRecords } from "../scheduling/pools/pool_records.ts";
 
 const SPAWN: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["name"] } };
 const CHANGE: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["id"] } };
@@ -106,7 +107,7 @@ export interface CallsOptions {
   workloads: WorkloadsSubsystem;
   trust: TrustSubsystem;
   scheduling: SchedulingSubsystem;
-  desired: { schedules: ScheduleRecords };
+  desired: { schedules: ScheduleRecords; pools: PoolRecords };
   scheduleClock: () => number;
   reportState: ReportState;
   audit: Audit;
@@ -127,7 +128,7 @@ export function openCalls(
   { config: { nodeName }, registry, log }: NodeContext,
   options: CallsOptions,
 ): Calls {
-  const { engine, scheduleClock, reportState, audit, workloads: { manager }, desired: { schedules } } =
+  const { engine, scheduleClock, reportState, audit, workloads: { manager }, desired: { schedules, pools } } =
     options;
   const { attestations, clusterProofs: { queries: proofs } } = options.trust;
   const { membership, core, driver, view, states, network, members: { enrolled } } = options.cluster;
@@ -145,6 +146,8 @@ export function openCalls(
     placer,
     logs,
     schedules,
+    pools,
+    core,
     scheduleStates,
     reportState,
   });
@@ -180,6 +183,7 @@ export function openCalls(
     network,
     placer,
     scheduleStates,
+    pools,
     states,
     reportState,
   });

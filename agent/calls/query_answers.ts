@@ -29,6 +29,7 @@ import {
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { LocalCalls } from "./cluster_calls.ts";
 import { owningApplication } from "../spec/replica_name.ts";
+import { isPoolMember } from "../spec/pool_members.ts";
 
 /** Maximum number of gossip queries that are answered concurrently. Further queries are dropped. */
 export const MAX_QUERIES_IN_WORK = 64;
@@ -128,6 +129,9 @@ export class QueryAnswers {
     }
     if (!request.dryRun && request.job?.borrowedVolumes.length) {
       throw new Error("Cannot start a workload for a gossip query: only schedules borrow volumes");
+    }
+    if (!request.dryRun && isPoolMember(request)) {
+      throw new Error("Cannot start a workload for a gossip query: only a pool starts its members");
     }
     const id = newId();
     const response =

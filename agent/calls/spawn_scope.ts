@@ -128,7 +128,7 @@ export const SPAWN_FIELDS: FieldRules = [
   // A scoped token may not set the fields that link a job to a schedule. A job with a schedule's id would
   // count as one of that schedule's runs.
   rules(api.JobSchema, {
-    ...all("refused", "scheduleId dueMs application borrowedVolumes"),
+    ...all("refused", "scheduleId dueMs application borrowedVolumes pool poolRevision"),
     ...all("free", "attached temporary"),
   }),
   rules(api.BackupPolicySchema, all("free", "everySeconds stores keep keepDaily")),

@@ -31,7 +31,7 @@ import type { ScheduleStates } from "../scheduling/cron/schedule_states.ts";
 import { parseArgs, parseEnv } from "../spec/container_options.ts";
 import { pullProgress, workloadState } from "../workloads/convert.ts";
 import { logOwner, type WorkloadManager } from "../workloads/manager.ts";
-import type { Workload } from "../workloads/workload.ts";
+import { isRoutine, type Workload } from "../workloads/workload.ts";
 import type { LocalCalls } from "./cluster_calls.ts";
 import { collectOutput, commandTimeoutMs } from "./exec_sync.ts";
 import { clusterLogs, type LogSearch } from "./log_search.ts";
@@ -40,6 +40,9 @@ import { bridge, requestsOf, windowSize } from "./session.ts";
 import { formatPosition, restsAfter } from "./log_position.ts";
 import { withListing } from "../spec/labels.ts";
 import type { ScopedEvents } from "../cluster/state/scoped_events.ts";
+import type { PoolRecords } from "../scheduling/pools/pool_records.ts";
+import { poolState } from "../scheduling/pools/pool_states.ts";
+import { requireEnterable } from "../workloads/unclaimed_members.ts";
 
 const SESSION = { action: "open the session" };
 
@@ -259,13 +262,17 @@ export class WorkloadApi {
     const { manager } = this.#options;
     const wanted = id === "" ? undefined : manager.get(id).id;
     for await (const event of manager.watch(signal)) {
-      if (wanted === undefined || event.id === wanted) yield { ...event, atMs: BigInt(event.atMs) };
+      if (wanted === undefined ? !isRoutine(event) : event.id === wanted) {
+        yield { ...event, atMs: BigInt(event.atMs) };
+      }
     }
   }
 }
 
-/** Returns the workload's id. Throws `precondition` if the workload is stopped, or has ended permanently. */
-function active(verb: string, { id, record: { outcome }, phase, reason }: Workload): string {
+/** Returns the workload's id. Throws `precondition` if the workload is stopped or unclaimed, or has ended permanently. */
+function active(verb: string, workload: Workload): string {
+  const { id, record: { outcome }, phase, reason } = workload;
+  requireEnterable(verb, workload);
   if (phase === "stopped") throw cannot(`${verb} workload "${id}"`, "precondition", "it is stopped");
   if (outcome === undefined) return id;
   throw cannot(`${verb} workload "${id}"`, "precondition", `it has ${outcome}, ${reason}`);
@@ -293,11 +300,12 @@ function textField(field: string, text: string): string | undefined {
 export interface ClusterWorkloadsOptions {
   view: Pick<ClusterView, "locate" | "unreachable">;
   logs: Pick<LogSearch, "locate" | "locateNext">;
-  core: Pick<ClusterCore, "nodes">;
+  core: Pick<ClusterCore, "nodes" | "list">;
   network: Pick<PeerNetwork, "client">;
   placer: Pick<Placer, "spawn">;
   states: Pick<StateFetcher, "catchUp">;
   scheduleStates: Pick<ScheduleStates, "find">;
+  pools: Pick<PoolRecords, "find">;
   events: Pick<ScopedEvents, "watch">;
   reportState: ReportState;
 }
@@ -307,8 +315,9 @@ type Workloads = ServiceImpl<typeof WorkloadService>;
 /** Returns the workload service of the whole cluster, which forwards each call to the workload's node. */
 export function clusterWorkloads(
   local: LocalWorkloads,
-  { view, logs, core, network, placer, scheduleStates, states, events, reportState }: ClusterWorkloadsOptions,
+  options: ClusterWorkloadsOptions,
 ): Workloads {
+  const { view, logs, core, network, placer, scheduleStates, pools, states, events, reportState } = options;
   const remote = (nodeId: string) => network.client(WorkloadService, nodeId);
   const inspect: Workloads["inspect"] = (request, context) => {
     const known = view.unreachable(request.id);
@@ -339,6 +348,10 @@ export function clusterWorkloads(
     async inspect(request, context) {
       const schedule = scheduleStates.find(request.id);
       if (schedule !== undefined) return { workload: schedule };
+      const pool = pools.find(request.id);
+      if (pool !== undefined) {
+        return { workload: poolState(pool, core), imageDigest: pool.request.imageDigest };
+      }
       const response = create(InspectResponseSchema, await inspect(request, context));
       return { ...response, workload: response.workload && reportState(response.workload) };
     },

@@ -189,7 +189,7 @@ export interface GossipOptions {
   };
   images: Partial<Pick<SecretsOptions, "checkLogin">>;
   /** The stored applications and schedules. */
-  desired: Pick<RequestRecordsOptions, "apps"> & Pick<ClusterOptions, "apps" | "schedules"> & {
+  desired: Pick<RequestRecordsOptions, "apps"> & Pick<ClusterOptions, "apps" | "schedules" | "pools"> & {
     secretUsers(core: ClusterCore): Map<string, string[]>;
   };
   /** Provides the id under which this node votes on the replicated state of volumes. */
@@ -237,6 +237,7 @@ export async function openGossip(node: NodeContext, options: GossipOptions): Pro
       requestRecords,
       apps: desired.apps,
       schedules: desired.schedules,
+      pools: desired.pools,
       durable,
       signer,
       verifier: pins.verifier,

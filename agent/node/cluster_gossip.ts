@@ -20,6 +20,7 @@ import type { WorkloadManager } from "../workloads/manager.ts";
 import type { NodeAddresses } from "./addresses.ts";
 import { ClusterEffects } from "./cluster_effects.ts";
 import { RELEASE_DIRECTORIES } from "../spec/advice.ts";
+import { isRoutine, NOT_IN_STATES } from "../workloads/workload.ts";
 
 /** The subsystems that receive gossip or act on decisions of the cluster core. */
 export interface GossipReceivers {
@@ -115,9 +116,6 @@ function receiveGossip({ cluster, manager, calls, stop }: GossipReceivers, log: 
   membersChanged();
 }
 
-/** Types of workload events that other nodes cannot derive from this node's gossiped state. */
-const NOT_IN_STATES: ReadonlySet<string> = new Set(["oom-killed", "disk-nearly-full", "connections-dropped"]);
-
 /** Forwards this node's workload events to the cluster's event stream until the node leaves. */
 async function forwardWorkloadEvents(
   { membership, events, signal }: Cluster,
@@ -125,6 +123,7 @@ async function forwardWorkloadEvents(
 ): Promise<void> {
   try {
     for await (const { name, ...event } of manager.watch(signal)) {
+      if (isRoutine({ name, ...event })) continue;
       const value = { ...event, atMs: BigInt(event.atMs) };
       events.emit(
         membership.self.name,

@@ -30,8 +30,8 @@ export interface DeploymentOptions
   discovery: PrivateNetworks;
   portAccess: PortAccessRecorder;
   tunnel: NodeTunnel | undefined;
-  /** Returns the tags that the API adds to this node's published state. */
-  apiTags: () => Record<string, string>;
+  /** Returns the tags that the API and the pools add to this node's published state. */
+  laterTags: () => Record<string, string>;
 }
 
 /**
@@ -50,7 +50,7 @@ export function openDeployment(
     storeEdits: (application) => apps.storedCopies.update(application),
     checkMounts: (request) => requireCompleteVolumes(requestedVolumes(request), stored),
     stateTags: () => ({
-      ...options.apiTags(),
+      ...options.laterTags(),
       ...storage.writeLosses.tags,
       ...ownLogTag({ engine, core, apps: stored.store }),
     }),

@@ -59,6 +59,7 @@ Deno.test("a nearly full node keeps only images of workloads, schedules, rollbac
             }],
           },
           schedules: { list: () => [{ request: request(scheduled) }] },
+          pools: { list: () => [] },
           apps: {
             names: new Set(["shop"]),
             rollout: () => undefined,

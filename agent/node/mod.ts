@@ -33,6 +33,7 @@ import { openHostPorts, openNetwork, openPrivateNetworks } from "../network/mod.
 import { openOperations } from "../operations/mod.ts";
 import type { Proxy } from "../proxy/types.ts";
 import type { Feature } from "../rpc/mod.ts";
+import { adoptSandboxes, openPools, type Pools } from "../sandboxes/mod.ts";
 import { ownCandidate } from "../scheduling/placement/mod.ts";
 import type { NodeBeacon } from "../trust/beacon/node_beacon.ts";
 import type { Candidate } from "../trust/policy/candidates.ts";
@@ -188,6 +189,7 @@ export async function startNode(
   const { signatures } = localTrust;
   const proofs = recordUsage(node, { ...machine, manager, later });
   await adoptWorkloads(node, { ...machine, manager, later, signal });
+  const adopted = adoptSandboxes(node, manager);
   const discovery = later.discovery = await openPrivateNetworks(node, { ...machine, manager });
   proofs.recorder.resume(later.started);
 
@@ -232,8 +234,12 @@ export async function startNode(
     entry: network.entry,
     portAccess: network.portAccess,
     tunnel: network.tunnel,
-    apiTags: () => later.apiTags,
+    laterTags: () => ({ ...later.apiTags, ...pools.tags() }),
   });
+  const { placement } = scheduling;
+  const pools: Pools = stack.add(
+    openPools(node, { ...machine, cluster, manager, placement, records: desired.pools, adopted }),
+  );
   const operations = openOperations(node, {
     ...machine,
     cluster,

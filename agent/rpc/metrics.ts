@@ -2,7 +2,7 @@ import { Counter, Gauge, Histogram, type Registry } from "prom-client";
 import type { MetricsRegistry } from "../../gossip/metrics.ts";
 
 /** The labels that name something of a tenant. Only a token that may see the name gets a series with such a label. */
-export const NAME_LABELS = ["application", "workload", "volume", "domain"] as const;
+export const NAME_LABELS = ["application", "workload", "volume", "domain", "pool"] as const;
 export type NameLabel = typeof NAME_LABELS[number];
 
 /** Selects the series with one of the {@linkcode NAME_LABELS}, those without, or both. */

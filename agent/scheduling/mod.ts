@@ -1,9 +1,10 @@
 /**
  * Scheduling decides on which node a workload starts (placement/), how it moves to another node (moves/),
- * when a scheduled job runs (cron/), and which node may run a single worker (workers/).
+ * when a scheduled job runs (cron/), which pools of sandboxes exist (pools/), and which node may run a single
+ * worker (workers/).
  *
  * Every start goes through the placer: a spawn, a replica, a job, a move, and the replacement of a failed
- * node's workload.
+ * node's workload. Only the members of pools do not, because each node starts its own.
  */
 
 import type { Replica, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -32,6 +33,8 @@ import type { Failback, FailbackOptions } from "./moves/failback.ts";
 import { PlannedShutdowns } from "./moves/planned_shutdowns.ts";
 import { sendUnused } from "./moves/unused_volumes.ts";
 import { openPlacement, type Placement, type PlacementOptions } from "./placement/mod.ts";
+import type { PoolRecords } from "./pools/pool_records.ts";
+import { openPoolService } from "./pools/pool_service.ts";
 import { openWorkers, type WorkersOptions } from "./workers/mod.ts";
 
 /** What scheduling reads from the stored applications. */
@@ -49,7 +52,7 @@ export interface SchedulingOptions extends
     PlacementOptions,
     "identity" | "images" | "discovery" | "entry" | "portAccess" | "storeEdits" | "checkMounts" | "stateTags"
   > {
-  desired: { apps: StoredApps; schedules: ScheduleRecords };
+  desired: { apps: StoredApps; schedules: ScheduleRecords; pools: PoolRecords };
   cluster: ClusterSubsystem;
   workloads: WorkloadsSubsystem;
   trust: TrustSubsystem;
@@ -70,7 +73,7 @@ export function openScheduling(
   { config, settings, stack, log }: NodeContext,
   options: SchedulingOptions,
 ): SchedulingSubsystem {
-  const { identity, images, cluster, desired: { apps, schedules } } = options;
+  const { identity, images, cluster, desired: { apps, schedules, pools } } = options;
   const { core, network, records, durable, locks, members: { keyring } } = cluster;
   const { manager, workloadSecrets } = options.workloads;
   const { signedCalls, policies, beacons: { beacon } } = options.trust;
@@ -106,6 +109,7 @@ export function openScheduling(
     imageRecords,
     volumeRecords,
     schedules,
+    pools,
     apps,
     manager,
     images,
@@ -122,6 +126,7 @@ export function openScheduling(
     takeovers,
     log,
   }));
+  stack.add(openPoolService({ pools, core, placement, images, imageRecords, workloadSecrets }));
   const moves = stack.add(openMoves({
     identity,
     cluster,

@@ -103,6 +103,8 @@ export const DEFAULT_GRACE_MS = 5_000;
 export const MAX_PAUSE_MS = 30_000;
 /** Maximum number of workloads per node. Beyond the limit, a spawn is refused. */
 export const MAX_WORKLOADS = 4_096;
+/** Maximum number of a pool's ready members on one node. */
+export const MAX_POOL_SIZE = 1_000;
 /** Maximum number of distinct host ports per node. Beyond the limit, a spawn is refused. */
 export const MAX_HOST_PORTS = 1_024;
 /** Maximum number of pending operations per workload, such as stops and restarts. Further ones get `resource_exhausted`. */

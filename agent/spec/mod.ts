@@ -6,6 +6,7 @@
  */
 
 import type { Job, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { HELPER_MEMORY_BYTES } from "../../runtime/contract/helper.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { BUILT_REGISTRY } from "../../runtime/image/reference.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
@@ -30,6 +31,7 @@ import {
   type PortMapping,
   type PublishedMapping,
 } from "./ports.ts";
+import { isPoolMember, poolOfMember } from "./pool_members.ts";
 import { parseRestart, type RestartPolicy } from "./restart_policy.ts";
 import { httpPortsOf, parseRouting } from "./routing.ts";
 import {
@@ -186,6 +188,8 @@ export interface JobSpec {
   scheduleId?: string;
   /** The volumes that a scheduled job mounts while they may belong to others. */
   borrowedVolumes?: readonly string[];
+  /** Name of the pool of which the job is a member. */
+  pool?: string;
 }
 
 /** Properties of the node that requests are validated against. */
@@ -236,7 +240,7 @@ export function parseSpawn(given: VmSpawnRequest, context: ParseContext): Worklo
       min: limits.MIN_MEMORY_MIB,
       max: limits.MAX_MEMORY_MIB,
       unit: "MiB",
-    }),
+    }) + (isPoolMember(request) ? HELPER_MEMORY_BYTES : 0),
     reservedBytes: reservedBytes(request),
     usesFreeMemory: usesFreeMemory(request),
     ...parseContainerOptions(request),
@@ -247,7 +251,7 @@ export function parseSpawn(given: VmSpawnRequest, context: ParseContext): Worklo
       min: 0,
       max: limits.MAX_GRACE_MS,
     }),
-    name: parseName(request.name),
+    name: isPoolMember(request) ? parseMemberName(request) : parseName(request.name),
     labels: parseLabels(request.labels),
     restart: parseRestart(request.restart),
     ...(request.job !== undefined && { job: parseJob(request.job, request.restart) }),
@@ -285,7 +289,7 @@ export function parseStored(request: VmSpawnRequest): WorkloadSpec {
 }
 
 function parseJob(
-  { attached, temporary, application, scheduleId, borrowedVolumes }: Job,
+  { attached, temporary, application, scheduleId, borrowedVolumes, pool }: Job,
   restart: string,
 ): JobSpec {
   if (attached && restart !== "no") throw invalid("restart", restart, 'it must be "no" for an attached job');
@@ -298,6 +302,7 @@ function parseJob(
     ...(application !== "" && { application }),
     ...(scheduleId !== "" && { scheduleId }),
     ...(borrowedVolumes.length > 0 && { borrowedVolumes }),
+    ...(pool !== "" && { pool }),
   };
 }
 
@@ -439,6 +444,11 @@ function parseName(text: string): string | undefined {
   if (ID.test(text)) throw invalid("name", text, "12 hex digits would be mistaken for an id");
   if (text.includes("--")) throw invalid("name", text, "-- is reserved for the host names of services");
   return text;
+}
+
+function parseMemberName({ name, job }: VmSpawnRequest): string {
+  if (NAME.test(name) && poolOfMember(name) === job?.pool) return name;
+  throw invalid("job", job?.pool, "only a pool starts its members");
 }
 
 function mountsOf({ mounts, replica }: VmSpawnRequest): WorkloadSpec["mounts"] {

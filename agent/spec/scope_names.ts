@@ -1,14 +1,16 @@
 /** The text of a token's scope: patterns of the form `NAME` or `NAME-*`, separated by commas. */
 
 import { isWorkloadName } from "./mod.ts";
+import { poolOfMember } from "./pool_members.ts";
 
 /** Reports whether a text consists of valid patterns. */
 export function hasScopeSyntax(text: string): boolean {
   return text.split(",").every((each) => isWorkloadName(each.replace(/-\*$/, "")));
 }
 
-/** Reports whether a scope includes the name of an application or workload. */
-export function scopeCovers(scope: string, name: string): boolean {
+/** Reports whether a scope includes the name of an application or workload. A member counts as its pool. */
+export function scopeCovers(scope: string, given: string): boolean {
+  const name = poolOfMember(given) ?? given;
   return scope.split(",").some((each) =>
     each.endsWith("*") ? name.startsWith(each.slice(0, -1)) : name === each
   );

@@ -2,6 +2,7 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import { inRange, invalid } from "./invalid.ts";
 import { MAX_TTL_SECONDS } from "./limits.ts";
 import { requestedVolumes } from "./mounts.ts";
+import { isPoolMember } from "./pool_members.ts";
 
 /** Reason for the removal of a workload whose time to live has passed. */
 export const EXPIRED = "its time to live has passed";
@@ -35,10 +36,10 @@ export function requireNoExpiryTime<Request extends Partial<VmSpawnRequest>>(req
 
 /**
  * Returns the request with its expiry time set, counting from `nowMs`. An expiry time from an earlier start
- * is kept.
+ * is kept. The time of a pool's member begins only at its claim.
  */
 export function withTtlBegun(request: VmSpawnRequest, nowMs: number): VmSpawnRequest {
-  if (request.ttlSeconds === 0 || request.expiresAtMs > 0n) return request;
+  if (request.ttlSeconds === 0 || request.expiresAtMs > 0n || isPoolMember(request)) return request;
   return { ...request, expiresAtMs: BigInt(Math.round(nowMs) + request.ttlSeconds * 1000) };
 }
 

@@ -82,6 +82,11 @@ export class AdmissionLedger {
     return usageOf(this.#allocations.values());
   }
 
+  /** Sum of the resources that are reserved for the workloads that are not in `without`. */
+  usageWithout(without: ReadonlySet<string>): Usage {
+    return usageOf(this.#allocations.entries().filter(([id]) => !without.has(id)).map(([, other]) => other));
+  }
+
   /** Memory that would be left if every workload used its full limit, in bytes. */
   get unclaimedBytes(): number {
     const claimed = this.#allocations.values().reduce((sum, each) => sum + claimedBytes(each), 0);
@@ -116,7 +121,7 @@ export class AdmissionLedger {
    * it is both unreserved and actually free.
    */
   room(without = NONE): Usage {
-    const used = usageOf([...this.#allocations].filter(([id]) => !without.has(id)).map(([, other]) => other));
+    const used = this.usageWithout(without);
     const reservations = this.#allocations.entries().map(([id, each]) => [id, allocatedBytes(each)] as const);
     const freeBytes = this.node.memory?.leftBytes(reservations, without) ?? Infinity;
     return {

@@ -30,6 +30,8 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     restarts: record.restarts,
     hasWrittenToSocket: workload.hasWrittenToSocket,
     isSingleWorker: workload.isSingleWorker,
+    isReady: workload.wasReady && workload.claimedAtMs === undefined && phase === "running",
+    claimedAtMs: BigInt(workload.claimedAtMs ?? 0),
     copyProblem: workload.copyProblem,
     crashes: workload.crashes,
     exposedPort: record.exposedPort,

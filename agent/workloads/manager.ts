@@ -50,6 +50,7 @@ import { replicaName } from "../spec/replica_name.ts";
 import { needsLease } from "../spec/failover.ts";
 import { decideNow, type IncomingMove, undecidedMoves } from "./transfer/takeover.ts";
 import { usersOfAny, volumesOf } from "./workload_volumes.ts";
+import { removeUnclaimed, yieldingIds } from "./unclaimed_members.ts";
 
 /** A volume of this node. */
 export interface NodeVolume extends ListedVolume {
@@ -626,14 +627,32 @@ export class WorkloadManager implements AsyncDisposable {
     return this.#context.ledger.capacity;
   }
 
+  /** The reserved resources, without those of the members of pools that would give way. */
   get usage(): Usage {
-    return this.#context.ledger.usage;
+    return this.#context.ledger.usageWithout(new Set(yieldingIds(this.#context)));
+  }
+
+  /** How many more addresses the node can give to workloads now. */
+  get freeAddresses(): number {
+    const { addresses, usage } = this.#context.ledger;
+    return addresses.max - usage.addresses;
+  }
+
+  /** Publishes that a member of a pool has been claimed, and begins its time to live. */
+  publishClaim(workload: Workload, expiresAtMs: number): void {
+    workload.extend(expiresAtMs);
+    this.#context.emit("claimed", workload, "a client has claimed it");
+  }
+
+  /** Removes those of these workloads that are unclaimed members of pools, in the background. */
+  removeUnclaimed(ids: readonly string[]): void {
+    removeUnclaimed(this.#context, ids);
   }
 
   /** Returns the resources that are still free for more workloads. */
   room(): Usage & { unclaimedBytes: number } {
     const { ledger } = this.#context;
-    return { ...ledger.room(), unclaimedBytes: ledger.unclaimedBytes };
+    return { ...ledger.room(new Set(yieldingIds(this.#context))), unclaimedBytes: ledger.unclaimedBytes };
   }
 
   /** Measures the memory usage of each workload, in MiB by workload id. */

@@ -13,6 +13,7 @@ import type { WorkloadContext } from "./context.ts";
 import { checkImageVolumes } from "./image_volumes.ts";
 import { findDatabases, servicesOnSameData } from "./shared_data.ts";
 import { checkAdmission, reservePorts } from "./spawner.ts";
+import { yieldingIds } from "./unclaimed_members.ts";
 
 /**
  * Returns which of several workloads this node would admit, using the same checks as a spawn, and how much
@@ -61,7 +62,7 @@ export async function preview(
     });
   }
   const { milliCpus, memoryBytes, workloads, addresses } = context.ledger.room(
-    new Set([...endingIds, ...stopping]),
+    new Set([...endingIds, ...stopping, ...yieldingIds(context)]),
   );
   return create(PreviewResponseSchema, {
     verdicts,

@@ -15,6 +15,7 @@ import { cannot, RuntimeError, wrapError } from "../../runtime/lib/errors.ts";
 import type { OpenedSecrets } from "../cluster/secrets/workload_secrets.ts";
 import { allocatedBytes, memoryLimit } from "../spec/resources.ts";
 import { parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
+import { isPoolMember } from "../spec/pool_members.ts";
 import { overlap, tcpPort } from "../spec/ports.ts";
 import { canShareSockets, containmentOf, volumeNames } from "../spec/mounts.ts";
 import { listedName, owningApplication } from "../spec/replica_name.ts";
@@ -41,6 +42,7 @@ import { completeMove, UndecidedMove } from "./transfer/takeover.ts";
 import { Workload } from "./workload.ts";
 import { parseContainerOptions } from "../spec/container_options.ts";
 import { conditionRefusal } from "../cluster/core/liveness/conditions.ts";
+import { displaceMembers, yieldingIds } from "./unclaimed_members.ts";
 
 /** Options for starting a workload, for example to reschedule it after its node has failed. */
 export interface WorkloadStart {
@@ -132,6 +134,7 @@ export async function checkAdmission(
     workloadId,
     ...replacedIds,
     ...stoppingConflicts(context, spec).map(({ id }) => id),
+    ...yieldingIds(context, spec),
   ]);
   const refusal = context.ledger.refusal(spec, ending);
   if (refusal !== undefined) throw refusal;
@@ -175,7 +178,7 @@ async function admit(
   // get the last free resources.
   requireVolumesNotMoving(context, volumeNames(spec.mounts));
   const admission = policies.admit(chosen.own, { ...spec, id });
-  context.ledger.reserve(id, spec);
+  if (!displaceMembers(context, { id, spec })) context.ledger.reserve(id, spec);
   const kept = withPolicy(request, chosen.policyJson);
   const workload = new Workload(id, spec, newRecord(kept, options, nowMs()), context.changed);
   if (options.takenFrom === undefined) workload.probationMs = options.minUptimeMs ?? 0;
@@ -402,6 +405,7 @@ function containerSpec(
     mounts: ContainerSpec["mounts"];
   },
 ): Omit<ContainerSpec, "labels"> {
+  const { args, entrypoint } = record.request;
   const hasNodeName = spec.networkMode?.type === "host" || spec.hostNamespaces.includes("uts");
   return {
     // Take only the container options from the request. The parsed `spec` has them too, but copying it would
@@ -422,6 +426,7 @@ function containerSpec(
     files: secrets.files,
     ...spec.replica && !isVm(spec) && canShareSockets(spec.mounts) && { idGroup: spec.replica.application },
     mounts,
+    ...isPoolMember(spec) && { hasHelper: true, isIdle: args.length + entrypoint.length === 0 },
     isPiped: spec.job?.isAttached ?? false,
     hasShortSlices: isExposed(spec),
     // A workload in a private network must use only the node's DNS server. That server resolves the network's

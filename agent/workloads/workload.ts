@@ -10,6 +10,7 @@ import type { WorkloadChange } from "../cluster/core/workload_change.ts";
 import type { BackupPlan } from "../spec/backup_plan.ts";
 import type { HealthStatus } from "../spec/health_check.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
+import { poolOfMember } from "../spec/pool_members.ts";
 import type { ReasonCode } from "../spec/state_reasons.ts";
 import type { WorkloadRecord } from "./labels.ts";
 import type { KnownState, Phase } from "./reconcile.ts";
@@ -21,9 +22,27 @@ export interface WorkloadEvent {
   id: string;
   /** The workload's name as shown in events; see `eventName`. */
   name?: string;
-  type: WorkloadChange["type"] | "exited" | "oom-killed" | "disk-nearly-full" | "connections-dropped";
+  type:
+    | WorkloadChange["type"]
+    | "claimed"
+    | "exited"
+    | "oom-killed"
+    | "disk-nearly-full"
+    | "connections-dropped";
   /** Human-readable description of the event. */
   detail: string;
+}
+
+/** Types of workload events that other nodes cannot derive from this node's gossiped state. */
+export const NOT_IN_STATES: ReadonlySet<string> = new Set([
+  "oom-killed",
+  "disk-nearly-full",
+  "connections-dropped",
+]);
+
+/** Whether an event is about the start or end of a pool's member. There are too many of these to report them. */
+export function isRoutine({ name = "", type }: WorkloadEvent): boolean {
+  return poolOfMember(name) !== undefined && !NOT_IN_STATES.has(type);
 }
 
 /** Result of a workload's health checks. */
@@ -170,6 +189,10 @@ export class Workload {
   isMoveTargetUnknown = false;
   /** True from the node's boot until the first attempt to start the workload has finished. */
   isBooting = false;
+  /** When a client claimed this member of a pool, in milliseconds since the epoch. Set by agent/sandboxes/. */
+  claimedAtMs?: number;
+  /** Whether this member of a pool has become ready for a claim. */
+  wasReady = false;
   /** Number of consecutive failed stops. */
   stopFailures = 0;
   /** Aborts a start in progress. */
@@ -361,6 +384,12 @@ export class Workload {
   setSingleWorker(isSingleWorker: boolean): void {
     if (this.isSingleWorker === isSingleWorker) return;
     this.isSingleWorker = isSingleWorker;
+    this.version++;
+    this.#changed(this);
+  }
+
+  setReady(): void {
+    this.wasReady = true;
     this.version++;
     this.#changed(this);
   }

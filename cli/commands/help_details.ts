@@ -109,7 +109,9 @@ export const DETAILS: Readonly<Record<string, readonly string[]>> = {
     "`volume-nocopy` and `bind-propagation`. The file of a --secret takes `,uid=ID,gid=ID,mode=0400`.",
     "--sysctl accepts `net.*`, `fs.mqueue.*`, `kernel.msg*`, `kernel.sem` and `kernel.shm*`.",
   ],
-  "stop": ["The replicas of a service keep their files. A schedule is removed with its runs."],
+  "stop": [
+    "The replicas of a service keep their files. A schedule is removed with its runs, and a pool with its sandboxes.",
+  ],
   "up": [
     "The cluster performs the rollout, so it continues if you interrupt the command. If --from-docker is " +
     "interrupted, run it again.",

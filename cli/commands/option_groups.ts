@@ -48,7 +48,7 @@ const WORKLOAD: Groups = {
     "entrypoint user group-add workdir hostname env-file secret tty stdin init stop-signal stop-timeout",
   "Network:": "network domain public response-timeout idle-timeout dns dns-search add-host",
   "Storage:": "mount tmpfs backup",
-  "Lifetime:": "ttl sleep-after schedule time-zone yes",
+  "Lifetime:": "ttl sleep-after pool schedule time-zone yes",
   "Health check:": "health-cmd health-http health-interval health-timeout health-retries " +
     "health-start-period health-start-interval health-on-failure no-healthcheck",
   "Placement:": "node constraint spread label policy",

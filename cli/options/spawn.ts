@@ -1,6 +1,6 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { type Command, Option } from "@commander-js/extra-typings";
-import { MAX_HEALTH_RETRIES } from "../../agent/spec/limits.ts";
+import { MAX_HEALTH_RETRIES, MAX_POOL_SIZE } from "../../agent/spec/limits.ts";
 import { hostPortsOf, hostPortsText } from "../../agent/spec/ports.ts";
 import type {
   HealthCheckSchema,
@@ -472,11 +472,18 @@ function addPlacementOptions(command: Command) {
 }
 
 /**
- * Adds the flags `--schedule`, `--time-zone`, `--yes`, `--request-id`, `--dry-run` and `--json` to a command that
+ * Adds the flags `--pool`, `--schedule`, `--time-zone`, `--yes`, `--request-id`, `--dry-run` and `--json` to a command that
  * starts a workload.
  */
 function addCallOptions(command: Command) {
   return command
+    .addOption(
+      parsed(
+        "--pool <count>",
+        "keep this many unused sandboxes ready on each node; they are microVMs with --network internet-only and --disk 1g by default",
+        (text) => parseInteger(text, 1, MAX_POOL_SIZE),
+      ),
+    )
     .option("--schedule <cron>", 'run the workload on a cron schedule, e.g. "0 3 * * *" or @daily')
     .option("--time-zone <name>", "time zone of --schedule, e.g. Europe/Berlin (default: UTC)")
     .option("-y, --yes", "let the runs of --schedule write to the volumes of others, without asking")

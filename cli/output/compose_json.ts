@@ -10,6 +10,7 @@ import { workloadJson } from "./json.ts";
 const STATES: Partial<Record<WorkloadState["status"], string>> = {
   starting: "created",
   scheduled: "created",
+  pool: "created",
   running: "running",
   sleeping: "running",
   "backing-off": "restarting",

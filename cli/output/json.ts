@@ -1,5 +1,6 @@
 import type {
   NodeStateResponse,
+  PoolState,
   ScheduleState,
   WorkloadProof,
   WorkloadState,
@@ -65,6 +66,10 @@ export interface WorkloadJson {
   proof?: ProofJson;
   /** Present if the entry is a schedule instead of a workload. Its status is "scheduled". */
   schedule?: ScheduleJson;
+  /** Present if the entry is a pool. `size` is for each node, and the other numbers are for the whole cluster. */
+  pool?: { size: number; ready: number; claimed: number; createdBy?: string };
+  /** Present for a member of a pool. */
+  member?: { pool: string; isReady: boolean; claimedAt?: string };
 }
 
 /** A schedule and its last run. */
@@ -135,7 +140,16 @@ export function workloadJson(state: WorkloadState, node: string): WorkloadJson {
     lastSleep: state.lastSleep || undefined,
     ...(state.proof && { proof: proofJson(state.proof) }),
     ...(state.schedule && { schedule: scheduleJson(state.schedule) }),
+    ...(state.pool && { pool: poolJson(state.pool) }),
+    ...(request?.job?.pool &&
+      {
+        member: { pool: request.job.pool, isReady: state.isReady, claimedAt: timestamp(state.claimedAtMs) },
+      }),
   };
+}
+
+function poolJson({ size, ready, claimed, createdBy }: PoolState): WorkloadJson["pool"] {
+  return { size, ready, claimed, createdBy: createdBy || undefined };
 }
 
 function scheduleJson(

@@ -3,7 +3,8 @@ import { testSpec } from "../container/testing.ts";
 import { HELPER_PATH } from "../contract/helper.ts";
 import { directories } from "../lib/files.ts";
 import { runtimeSite } from "../testing/runtime_site.ts";
-import { HELPER_MEMORY_BYTES, Helpers } from "./helpers.ts";
+import { HELPER_MEMORY_BYTES } from "../contract/helper.ts";
+import { Helpers } from "./helpers.ts";
 import { checkRecovery, checkSandbox, deadline, outcome, runScript } from "./testing.ts";
 
 /** The variables would break the helper if it got them itself. */

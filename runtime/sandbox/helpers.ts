@@ -8,9 +8,6 @@ import type { ContainerEngine } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { Helper } from "./helper.ts";
 
-/** Memory to allow for the helper, beside that of the sandbox's own programs, in bytes. */
-export const HELPER_MEMORY_BYTES = 32 << 20;
-
 /** The helpers of a node's containers. Disposal leaves them running, and the next agent resumes them. */
 export class Helpers implements Disposable {
   readonly #engine: Pick<ContainerEngine, "openHelper">;

@@ -149,6 +149,7 @@ function scopeOf(name: string): Scope {
     {
       find,
       isSchedule: (text) => text === "shop-nightly",
+      isPool: (text) => text === "shop-pool",
       apps: fake({
         names: new Set<string>(),
         releases: () => [],

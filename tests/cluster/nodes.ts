@@ -23,6 +23,7 @@ import { type RunningNode, startNode } from "../../agent/node/mod.ts";
 import type { Offsite } from "../../agent/operations/offsite/offsite.ts";
 import type { OffsiteRecords } from "../../agent/operations/offsite/offsite_records.ts";
 import type { Placement } from "../../agent/scheduling/placement/mod.ts";
+import type { Pools } from "../../agent/sandboxes/mod.ts";
 import type { Scheduler } from "../../agent/scheduling/cron/scheduler.ts";
 import { OwnSubnet } from "../../agent/cluster/subnets/own_subnet.ts";
 import type { Registers } from "../../agent/storage/volumes/registers.ts";
@@ -71,6 +72,7 @@ interface Handles {
   registers: Registers;
   volumeRecords: VolumeRecords;
   scheduler: Scheduler;
+  pools: Pools;
   notifier: Notifier;
   imageUpdates: ImageUpdates;
   offsite: Offsite;
@@ -258,6 +260,7 @@ export function handlesOf({ features }: RunningNode): Handles {
     notifier: having<Handles>("notifier").notifier,
     imageUpdates: having<Handles>("imageUpdates").imageUpdates,
     scheduler: having<Handles>("scheduler").scheduler,
+    pools: having("sandboxes"),
     offsite,
     offsiteRecords,
     methods: (service) =>

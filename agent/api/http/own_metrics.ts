@@ -17,6 +17,7 @@ export function ownMetrics(
     application: (name) => scope.covers(name),
     workload: (id) => ids.has(id),
     volume: (name) => scope.owns(name),
+    pool: (name) => scope.covers(name),
     domain: (name) => domains.has(name),
   };
   const pattern = new RegExp(`[{,](${Object.keys(owns).join("|")})="([^"]*)"`);

@@ -33,6 +33,7 @@ export function testHandler(
     view: {
       find: () => assert.fail("no client has a scope"),
       isSchedule: () => assert.fail("no client has a scope"),
+      isPool: () => assert.fail("no client has a scope"),
       apps: fake({ names: new Set<string>(), releases: () => [] }),
     },
     core: {

@@ -22,6 +22,7 @@ import { Tombstones } from "./tombstones.ts";
 import { WatchRing } from "./liveness/watch_ring.ts";
 import { changeOf } from "./workload_change.ts";
 import { type Condition, conditionsOf, type ProbeResults } from "./liveness/conditions.ts";
+import { isPoolMember } from "../../spec/pool_members.ts";
 
 export interface ClusterCoreOptions {
   node: { id: string; name: string; ip: string };
@@ -188,7 +189,7 @@ export class CoreContext {
       const after = view.state!.workloads.get(id)?.state;
       const before = this.instances.instanceOf(id, view.id)?.state;
       const change = isFirst ? undefined : changeOf(before, after);
-      if (change !== undefined) {
+      if (change !== undefined && !isPoolMember((after ?? before)?.sourceRequest)) {
         const name = eventName((after ?? before)?.sourceRequest);
         this.emit({ kind: "workload", nodeId: view.id, id, name, change });
       }

@@ -68,6 +68,8 @@ export const TAG = {
    * for the node's advertised address. Published only in the node's signed state.
    */
   api: "hc.api",
+  /** Why the node cannot fill pools; see `problemTags`. Published only in the node's signed state. */
+  pools: "hc.pools",
 } as const;
 
 /**

@@ -35,6 +35,7 @@ async function startService() {
   const users = {
     core: { list: () => workloads },
     schedules: { list: () => schedules },
+    pools: { list: () => [] },
     apps: new AppStore(records),
   };
   const { registryLogins, clientApis } = openSecrets({

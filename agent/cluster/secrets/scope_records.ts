@@ -16,6 +16,7 @@ import type { RecordKey } from "../records/core/kinds.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import type { Records, RecordStore } from "../records/records.ts";
 import { isExpired, storedTokens, TOKEN_PREFIX } from "./token_records.ts";
+import { poolOfMember } from "../../spec/pool_members.ts";
 
 export const SCOPE_PREFIX = "scope/";
 /** Maximum number of scopes in the cluster, including those whose tokens are gone. */
@@ -46,9 +47,10 @@ export function storedScopes(records: Store, nowMs: number = Date.now()): ScopeR
 
 /**
  * Returns the rules of the scopes that include an application or single workload, or all names of a pattern.
- * All of them apply.
+ * All of them apply. A member counts as its pool.
  */
-export function scopesOf(records: Store, name: string, nowMs: number = Date.now()): ScopeRules[] {
+export function scopesOf(records: Store, given: string, nowMs: number = Date.now()): ScopeRules[] {
+  const name = poolOfMember(given) ?? given;
   const { byPattern } = indexOf(records, nowMs);
   const wildcards = Array.from(name.matchAll(/-/g), ({ index }) => `${name.slice(0, index)}-*`);
   return [...new Set([name, ...wildcards].flatMap((pattern) => byPattern.get(pattern) ?? []))];

@@ -45,6 +45,7 @@ export interface ClusterViewOptions {
   ownProof: (id: string) => WorkloadProof | undefined;
   labels: Pick<SealedLabels, "open">;
   schedules: ScheduleNames;
+  pools: ScheduleNames;
 }
 
 /** Answers API queries about the whole cluster from this node's view, without calls to other nodes. */
@@ -98,6 +99,10 @@ export class ClusterView {
     const isExact = found.kind === "found" &&
       (found.id === idOrName || found.instances[0].workload.sourceRequest?.name === idOrName);
     if (!isExact && this.isSchedule(idOrName)) return this.#latestRun(idOrName);
+    if (!isExact && this.isPool(idOrName)) {
+      const reason = `it is a pool; "${commandLine`hypercore list ${idOrName}`}" shows its members`;
+      throw cannot(`find workload "${idOrName}"`, "not-found", reason);
+    }
     const replica = !isExact
       ? findReplica(
         this.#core.list(),
@@ -127,6 +132,10 @@ export class ClusterView {
 
   isSchedule(idOrName: string): boolean {
     return this.#options.schedules.find(idOrName) !== undefined;
+  }
+
+  isPool(idOrName: string): boolean {
+    return this.#options.pools.find(idOrName) !== undefined;
   }
 
   /** Returns the runs of a schedule that have not been removed, oldest first. */

@@ -68,7 +68,7 @@ Deno.test("the name of an application goes before the beginning of another workl
   const find = (text: string, found: object) =>
     new ClusterView(
       { find: () => found, list: () => [other, own] } as never,
-      fake<ClusterViewOptions>({ schedules: { find: () => undefined } }),
+      fake<ClusterViewOptions>({ schedules: { find: () => undefined }, pools: { find: () => undefined } }),
     )
       .find(text);
   const found = { kind: "found", id: other.workload.id, instances: [other] };

@@ -85,6 +85,7 @@ export interface ClusterOptions {
   requestRecords: RequestRecords;
   apps: StoredRules;
   schedules: ScheduleNames;
+  pools: ScheduleNames;
   durable: DurableState;
   signer: StateSigner;
   verifier: StateVerifier;
@@ -190,7 +191,12 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
     core,
     driver,
     changes,
-    view: new ClusterView(core, { ownProof: proofOf, labels, schedules: options.schedules }),
+    view: new ClusterView(core, {
+      ownProof: proofOf,
+      labels,
+      schedules: options.schedules,
+      pools: options.pools,
+    }),
     labels,
     states: new StateFetcher({ core, driver, network, signal, log }),
     routes: new ClusterRoutes({ core, membership, apps: options.apps }),

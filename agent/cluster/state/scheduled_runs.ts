@@ -1,7 +1,7 @@
 import type { ClusterCore } from "../core/cluster_core.ts";
 import type { ListedInstance } from "../core/reads.ts";
 
-/** Looks up schedules. Implemented by `ScheduleRecords`. */
+/** Looks up schedules or pools. Implemented by `ScheduleRecords` and `PoolRecords`. */
 export interface ScheduleNames {
   find(idOrName: string): { id: string } | undefined;
 }

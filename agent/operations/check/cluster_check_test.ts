@@ -39,6 +39,7 @@ Deno.test("the check of a thousand nodes does bounded work, and says what it has
     settings: { differing: () => new Map() },
     certificates: { statuses: () => [] },
     schedules: { list: () => [] },
+    pools: { list: () => [] },
     unconfirmed: { list: () => [] },
     records: { list: () => [], read: () => undefined },
     policies: { judges: () => () => Promise.resolve(judge) },

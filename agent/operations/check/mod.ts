@@ -59,6 +59,7 @@ import type { ScopeDisks } from "../../storage/scope_disks/mod.ts";
 import type { ContainerTrial } from "../trial/mod.ts";
 import { checkedApplication, type CheckMethods, checkMethods, withoutRules } from "./check_service.ts";
 import { probeNode, type ProbeOptions } from "./own_probe.ts";
+import type { PoolRecords } from "../../scheduling/pools/pool_records.ts";
 
 export interface CheckOptions {
   config: AgentConfig;
@@ -87,6 +88,7 @@ export interface CheckOptions {
   revocation: Revocation;
   subnets: Subnets;
   schedules: ScheduleRecords;
+  pools: PoolRecords;
   certificates: Pick<Certificates, "statuses">;
   tunnel: NodeTunnel | undefined;
   ports: PublishedPorts;

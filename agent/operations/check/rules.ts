@@ -53,6 +53,8 @@ import { spareFindings } from "./core/spare_findings.ts";
 import { volumeFindings } from "./core/volume_findings.ts";
 import type { ListedInstance } from "../../cluster/core/reads.ts";
 import type { Predictions } from "./predictions.ts";
+import type { PoolRecords } from "../../scheduling/pools/pool_records.ts";
+import { poolFindings } from "./core/pool_findings.ts";
 
 /**
  * An occasion on which rules run.
@@ -91,10 +93,11 @@ export interface RuleSources {
   inventory: Pick<AppInventory, "down">;
   appHomes: Pick<AppHomeNodes, "of" | "absences" | "checkoutCommand">;
   homes: Pick<HomeNodeRecords, "nodes" | "former">;
-  core: Pick<ClusterCore, "list">;
+  core: Pick<ClusterCore, "list" | "nodes">;
   settings: Pick<Settings, "differing">;
   certificates: Pick<Certificates, "statuses">;
   schedules: Pick<ScheduleRecords, "list" | "lastRun">;
+  pools: Pick<PoolRecords, "list">;
   unconfirmed: Pick<UnconfirmedRecords, "list">;
   records: Pick<Records, "list" | "read">;
 }
@@ -142,6 +145,7 @@ export const RULES: readonly Rule[] = [
   { find: ({ snapshot }) => volumeFindings(snapshot), scopes: CLUSTER_WIDE },
   { find: ({ snapshot }) => spareFindings(snapshot), scopes: CLUSTER_WIDE },
   { find: ({ sources }) => scheduleFindings(sources.schedules, sources.core.list()), scopes: CLUSTER_WIDE },
+  { find: ({ sources }) => poolFindings(sources.pools, sources.core), scopes: CLUSTER_WIDE },
   { find: ({ sources }) => quarantineFindings(sources.unconfirmed.list()), scopes: CLUSTER_WIDE },
   { find: ({ snapshot, domains = [] }) => ingressFindings(snapshot, domains), scopes: CLUSTER_WIDE },
   { find: ({ sources }) => settingFindings(sources.settings.differing()), scopes: CLUSTER_WIDE },

@@ -7,6 +7,8 @@ import { MAX_SECURED_DOMAINS } from "../../network/certificates/domain_routes.ts
 import { MAX_APPLICATIONS } from "../../apps/core/limits.ts";
 import { MAX_SCHEDULES } from "../../scheduling/cron/schedule_service.ts";
 import type { LimitUse } from "../../spec/limits.ts";
+import { POOL_PREFIX } from "../../scheduling/pools/pool_records.ts";
+import { MAX_POOLS } from "../../scheduling/pools/pool_service.ts";
 
 /** Resources whose number per cluster is limited, each with the key prefix of its records. */
 const COUNTED = [
@@ -20,6 +22,7 @@ const COUNTED = [
   },
   { name: "scopes", prefix: SCOPE_PREFIX, max: MAX_SCOPES, remedy: "purge unused scopes" },
   { name: "schedules", prefix: "schedule/", max: MAX_SCHEDULES, remedy: "remove unused schedules" },
+  { name: "pools", prefix: POOL_PREFIX, max: MAX_POOLS, remedy: "remove unused pools" },
   {
     name: "certificates",
     prefix: "domain-certificate/",

@@ -13,6 +13,7 @@ Deno.test("a token's scope omits histories of other ids, but keeps those of its 
   const names: Record<string, string> = { a1: "web", b2: "db" };
   const view = fake<ScopeView>({
     isSchedule: () => false,
+    isPool: () => false,
     find(id: string) {
       if (names[id] === undefined) {
         throw new RuntimeError("not-found", `Cannot find workload "${id}"`, { isWhole: true });

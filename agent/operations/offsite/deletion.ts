@@ -27,6 +27,7 @@ import { repositoryIn } from "../../storage/images/built_images.ts";
 import { applicationOf } from "./saved_records.ts";
 import { backupsIn, compareLabels, type Snapshot, tagOf } from "./snapshots.ts";
 import type { TargetRepository } from "./target_repository.ts";
+import { POOL_PREFIX } from "../../scheduling/pools/pool_records.ts";
 
 /** Which of an application's data to delete from the offsite backups. */
 export type Deletion =
@@ -154,6 +155,7 @@ function isRecordIn(scope: string, record: SavedRecord, keptSecrets: readonly st
   if (key.startsWith(TOKEN_PREFIX)) {
     return scopeContains(scope, fromBinary(TokenRecordSchema, value).token?.scope ?? "");
   }
+  if (key.startsWith(POOL_PREFIX)) return scopeCovers(scope, key.slice(POOL_PREFIX.length));
   const name = key.startsWith("schedule/")
     ? fromBinary(ScheduleRecordSchema, value).request?.name
     : applicationOf(record);

@@ -42,6 +42,7 @@ import { Uploader } from "./uploader.ts";
 import { NameOwners } from "../../trust/usage/owners.ts";
 import { rules } from "../../rpc/scope.ts";
 import { ownNewName, ownVolumeOrId } from "../../storage/volumes/volume_scope.ts";
+import type { PoolRecords } from "../../scheduling/pools/pool_records.ts";
 
 /** Name of the directory for offsite backups, in the data directory. */
 const OFFSITE_DIR = "offsite";
@@ -58,6 +59,7 @@ export interface NodeOffsiteOptions {
   images: Images;
   imageRecords: ImageRecords;
   schedules: ScheduleRecords;
+  pools: PoolRecords;
   apps: Apps;
   placer: Placer;
   resticProcesses: ResticProcesses;
@@ -124,6 +126,7 @@ export function openOffsite(
     apps,
     inventory,
     schedules,
+    pools: options.pools,
     imageRecords,
     images,
     recordSync,
@@ -152,6 +155,7 @@ export function openOffsite(
     apps,
     urls,
     schedules,
+    pools: options.pools,
     imageRecords,
     images,
     network,

@@ -12,6 +12,7 @@ import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts"
 import { compareLabels, type Snapshot, tagOf } from "./snapshots.ts";
 import type { TargetRepository } from "./target_repository.ts";
 import { imagesOf, type ImageVersion } from "../../spec/mounted_images.ts";
+import type { PoolRecords } from "../../scheduling/pools/pool_records.ts";
 
 const IMAGE_FILE = "image.tar";
 
@@ -22,6 +23,7 @@ export interface SavedImagesOptions {
   core: Pick<ClusterCore, "list">;
   apps: Pick<AppStore, "names" | "revisions" | "record" | "rollout">;
   schedules: Pick<ScheduleRecords, "list">;
+  pools: Pick<PoolRecords, "list">;
   imageRecords: Pick<ImageRecords, "get" | "list" | "put">;
   images: Pick<Images, "save" | "load">;
 }
@@ -41,7 +43,9 @@ export interface LoadedVersion extends Pick<SavedImage, "digest" | "names"> {
  * Returns the images that were loaded from archives, including earlier versions that anything still refers
  * to.
  */
-export function loadedVersions({ core, apps, schedules, imageRecords }: SavedImagesOptions): LoadedVersion[] {
+export function loadedVersions(
+  { core, apps, schedules, pools, imageRecords }: SavedImagesOptions,
+): LoadedVersion[] {
   const versions = new Map<string, LoadedVersion>();
   const versionOf = (digest: string, reference: string) => {
     return versions.getOrInsert(digest, { digest, reference, names: [], isNeeded: false });
@@ -68,7 +72,7 @@ export function loadedVersions({ core, apps, schedules, imageRecords }: SavedIma
   for (const { workload, workload: { sourceRequest } } of core.list()) {
     if (sourceRequest?.imageDigest && !hasEnded(workload)) use(sourceRequest, true);
   }
-  for (const { request } of schedules.list()) use(request, true);
+  for (const { request } of [...schedules.list(), ...pools.list()]) use(request, true);
   for (const name of apps.names) {
     const serving = apps.rollout(name)?.value.serving;
     for (const { key, value } of apps.revisions.list(name)) {
@@ -125,7 +129,7 @@ export async function downloadImage({ snapshot }: SavedImage, repository: Target
 export async function loadImage(
   { snapshot, digest, names }: SavedImage,
   { nodeId, nodeName, images, imageRecords, repository, isChanged, signal }:
-    & Omit<SavedImagesOptions, "core" | "apps" | "schedules">
+    & Omit<SavedImagesOptions, "core" | "apps" | "schedules" | "pools">
     & { repository: TargetRepository; isChanged: (key: string) => boolean; signal: AbortSignal },
 ): Promise<string | undefined> {
   const dir = `${repository.workDir}/${snapshot}`;

@@ -19,6 +19,7 @@ Deno.test("an earlier version of an image is saved with each repository that use
     core: { list: () => [] },
     apps: { names: new Set() },
     schedules: { list: () => requests },
+    pools: { list: () => [] },
     imageRecords,
   }));
   assert.deepEqual(versions.map(({ digest, names }) => [digest, names.toSorted()]), [

@@ -18,6 +18,7 @@ import { scopeContains, scopeCovers, scopesOverlap } from "../../spec/scope_name
 import type { ImageRecords } from "../../storage/images/image_records.ts";
 import type { Registers } from "../../storage/volumes/registers.ts";
 import { buildsOf } from "./builds.ts";
+import type { PoolRecords } from "../../scheduling/pools/pool_records.ts";
 
 export interface ContentSources {
   apps: Pick<Apps, "store" | "inventory">;
@@ -25,6 +26,7 @@ export interface ContentSources {
   records: Pick<RecordStore, "table" | "list" | "read">;
   registers: Pick<Registers, "records">;
   schedules: Pick<ScheduleRecords, "list">;
+  pools: Pick<PoolRecords, "list">;
   secrets: Pick<SecretRecords, "list">;
   imageRecords: Pick<ImageRecords, "list">;
 }
@@ -37,9 +39,10 @@ export interface ScopeContents {
   scopes: string[];
   /** The applications that are deployed or down, and the names after which volumes or secrets are named. */
   names: string[];
-  /** The workloads that belong to no application and no schedule. */
+  /** The workloads that belong to no application, schedule or pool. */
   workloads: { id: string; name: string }[];
   schedules: { id: string; name: string }[];
+  pools: { id: string; name: string }[];
   volumes: InventoryVolume[];
   secrets: { name: string; otherUsers: string[] }[];
   builds: { name: string; otherUsers: string[] }[];
@@ -73,6 +76,7 @@ export function scopeContents(scope: string, sources: ContentSources): ScopeCont
   );
   const isSchedule = (id = "") => allSchedules.some((each) => each.id === id);
   const isOwnSchedule = (id = "") => schedules.some((each) => each.id === id);
+  const pools = sources.pools.list().filter(({ name }) => covers(name));
   const [own, foreign] = partition(
     core.list(),
     ({ workload: { sourceRequest: request } }) =>
@@ -82,7 +86,8 @@ export function scopeContents(scope: string, sources: ContentSources): ScopeCont
   );
   const workloads = new Map(
     own.flatMap(({ workload: { id, sourceRequest: request } }) =>
-      owningApplication(request!) || isSchedule(request!.job?.scheduleId)
+      owningApplication(request!) || isSchedule(request!.job?.scheduleId) ||
+        pools.some(({ name }) => name === request?.job?.pool)
         ? []
         : [[id, { id, name: request!.name }] as const]
     ),
@@ -127,6 +132,7 @@ export function scopeContents(scope: string, sources: ContentSources): ScopeCont
     names,
     workloads: [...workloads.values()],
     schedules,
+    pools,
     volumes: volumes.map((volume) => ({ ...volume, otherUsers: usersOf(volume) })),
     secrets: secrets.map(({ name }) => ({
       name,

@@ -111,7 +111,7 @@ export class ScopePurge {
   }
 
   /** Returns the objects of the scope, in the order of their deletion. */
-  #parts({ tokens, names, workloads, schedules, volumes, secrets, builds }: ScopeContents): Part[] {
+  #parts({ tokens, names, workloads, schedules, pools, volumes, secrets, builds }: ScopeContents): Part[] {
     const options = this.#options;
     const { apps, by } = options;
     return [
@@ -123,6 +123,10 @@ export class ScopePurge {
         what: `application ${application}`,
         delete: () =>
           Array.fromAsync(apps.remove(create(RemoveAppRequestSchema, { application }), this.#context)),
+      })),
+      ...pools.map(({ id, name }) => ({
+        what: `pool ${name} and its sandboxes`,
+        delete: () => apps.calls.stopReplica(id, { by }),
       })),
       ...workloads.map(({ id, name }) => ({
         what: `workload ${name}`,

@@ -87,6 +87,18 @@ export class ClusterPolicies {
     };
   }
 
+  /** Returns why the policies keep a new workload off a node; undefined if they allow it. Throws like `judge`. */
+  async refusal(
+    request: VmSpawnRequest,
+    { id, nodeId }: { id: string; nodeId: string },
+  ): Promise<string | undefined> {
+    const { gate, nodes } = this.#options;
+    const { own } = await gate.choose(request);
+    if (gate.effective(own) === undefined) return undefined;
+    const judgement = gate.rank(own, { ...parse(request), id }, nodes.list(request))?.judge(nodeId);
+    return judgement !== undefined && "refused" in judgement ? judgement.refused : undefined;
+  }
+
   /**
    * Returns a function that predicts where a workload's policy would allow it to run, without recording
    * metrics or logging. Given a spawn request, the function resolves to undefined if no policy applies.

@@ -44,7 +44,7 @@ import { RequestFinder } from "./request_finder.ts";
 import { ScopeLimits, type ScopeLimitsOptions } from "./scope_limits.ts";
 import { ClusterShareWriters, type ClusterShareWritersOptions } from "./share_writers.ts";
 import { Spreading, type SpreadingOptions } from "./spreading.ts";
-import { type AddressOwners, Uniqueness } from "./uniqueness.ts";
+import { type AddressOwners, Uniqueness, type UniquenessOptions } from "./uniqueness.ts";
 import { VolumeNodes } from "./volume_nodes.ts";
 
 export interface PlacementOptions {
@@ -64,6 +64,7 @@ export interface PlacementOptions {
   imageRecords: ImageRecords;
   volumeRecords: VolumeRecords;
   schedules: ScheduleRecords;
+  pools: UniquenessOptions["pools"];
   apps: ServiceGroups & Adopters & AddressOwners & SpreadingOptions["apps"] & ScopeLimitsOptions["apps"];
   manager: WorkloadManager;
   images: Images;
@@ -143,12 +144,31 @@ export function openPlacement(options: PlacementOptions): Placement {
   const nodes = new PolicyNodes({ core, labels, selfCandidate, beacon });
   const policies = new ClusterPolicies({ nodeId, nodeName, gate, nodes, requests, log });
   const baseUrl = () => settings.current.baseDomain;
-  const uniqueness = new Uniqueness({ locks, core, view, states, schedules, apps, baseUrl });
+  const uniqueness = new Uniqueness({
+    locks,
+    core,
+    view,
+    states,
+    schedules,
+    pools: options.pools,
+    apps,
+    baseUrl,
+  });
   const exists = (owner: string) =>
     owner !== "" && (apps.names.has(owner) || (core.named(owner) ?? schedules.find(owner)) !== undefined);
   const folders = new DirectoryRecords({ nodeId, records, recordSync, locks, exists });
   const { discovery, enrolled, cluster: { signal } } = options;
-  const limits = new ScopeLimits({ records, recordSync, core, network, states, locks, apps, signal });
+  const limits = new ScopeLimits({
+    records,
+    recordSync,
+    core,
+    network,
+    states,
+    locks,
+    apps,
+    manager,
+    signal,
+  });
   const placer = new Placer({
     manager,
     nodeId,

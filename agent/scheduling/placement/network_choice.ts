@@ -5,6 +5,7 @@ import { namedNode, pinnedDirectories } from "../../spec/directories.ts";
 import { joinedService, joinedWorkload } from "../../spec/namespaces.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";
 import type { DirectoryRecords } from "./directory_records.ts";
+import { isPoolMember } from "../../spec/pool_members.ts";
 
 /** The data sources for finding the nodes of workloads that share a network namespace. */
 interface Sources {
@@ -51,6 +52,9 @@ export function withNetworkOwner(request: VmSpawnRequest, core: Sources["core"])
   const name = joinedWorkload(request);
   if (name === undefined) return request;
   const owner = networkOwner(request, core);
+  if (isPoolMember(owner?.workload.sourceRequest)) {
+    throw cannot(`join the network of "${name}"`, "precondition", "it is a member of a pool");
+  }
   if (owner !== undefined) return { ...request, networkMode: `container:${owner.workload.id}` };
   throw cannot(`join the network of "${name}"`, "precondition", "no reachable node runs it");
 }

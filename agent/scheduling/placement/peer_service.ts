@@ -123,7 +123,10 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
       await (cordoned ? local.cordon() : local.uncordon());
       return {};
     },
-    listReservations: ({ scope }) => ({ reservations: options.limits.reservations(scope) }),
+    listReservations({ scope, displacedIds }) {
+      options.manager.removeUnclaimed(displacedIds);
+      return { reservations: options.limits.reservations(scope) };
+    },
     lock({ key, token, holder, leaseMs, nodeId }) {
       if ([key, token, holder, nodeId].some((text) => text.length > MAX_LOCK_TEXT)) {
         throw cannot(`grant lock "${key.slice(0, 40)}"`, "invalid", "a field is too long");

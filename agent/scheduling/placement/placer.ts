@@ -174,6 +174,7 @@ export class Placer {
     if (given.job?.application) {
       throw invalid("job", given.job.application, "only AppService.Run sets its application");
     }
+    if (given.job?.pool) throw invalid("job", given.job.pool, "only a pool starts its members");
     if (given.job?.borrowedVolumes.length && !isScheduled) {
       throw invalid("job", given.job.borrowedVolumes[0], "only a schedule borrows volumes");
     }

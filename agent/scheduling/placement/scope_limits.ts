@@ -3,15 +3,17 @@
  * count (scope_use.ts), so starts, wake-ups, moves, failovers and restores need no check.
  *
  * A node reserves what it is about to start or store, under the scope's lock and after it has asked all nodes
- * for their reservations. Reservations are kept in memory, so that they end with the node's agent.
+ * for their reservations. Reservations are kept in memory, so that they end with the node's agent. The unclaimed
+ * members of pools use only what is left, and are removed when another workload needs it.
  */
 
-import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { VmSpawnRequest, WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { TokenLimits } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
 import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import { countOf } from "../../../runtime/lib/wording/amounts.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
@@ -32,6 +34,7 @@ import {
   revisionUse,
   type ScopeUse,
   scopeUse,
+  sum,
   useOf,
   type UseSources,
 } from "./scope_use.ts";
@@ -80,6 +83,7 @@ export interface ScopeLimitsOptions extends UseSources {
   network: Pick<PeerNetwork, "peer">;
   states: Pick<StateFetcher, "catchUp">;
   locks: Pick<Locks, "take">;
+  manager: { removeUnclaimed(ids: readonly string[]): void };
   signal: AbortSignal;
 }
 
@@ -95,6 +99,8 @@ export interface Demand {
   id?: string;
   /** The services or workloads that a client starts, by name. Each needs limits of its own. */
   started?: readonly { name: string; template?: VmSpawnRequest }[];
+  /** Which unclaimed members of pools give way to the demand; all by default. */
+  displaces?: (member: WorkloadState) => boolean;
   /** What the change does, for error messages, such as `scale "shop"`. */
   action: string;
 }
@@ -122,7 +128,13 @@ export class ScopeLimits {
 
   /** Returns what counts towards the limits of a scope, without the surplus of rollouts. */
   used(scope: string): ScopeUse {
-    return scopeUse(scope, this.#sources([])).planned;
+    const { planned, unclaimed } = scopeUse(scope, this.#sources([]));
+    return sum([planned, ...unclaimed.map(({ sourceRequest }) => useOf(sourceRequest))]);
+  }
+
+  /** Returns the ids of the unclaimed members for which the limits of a pool's scopes have no room. */
+  surplusMembers(pool: string): string[] {
+    return this.#displaced({ owner: pool }, []).ids;
   }
 
   /** Returns this node's reservations in a scope. */
@@ -143,7 +155,9 @@ export class ScopeLimits {
       return cannot(action, "denied", `${rule}, so "${open.name}" needs a limit of its own; ${remedy}`);
     }
     const excess = this.#excess(owner, { added: [reservationOf(demand)], others, measure: "planned" });
-    return excess && cannot(action, "exhausted", excess.reason);
+    const reason = excess?.reason ??
+      (demand.displaces && this.#displaced(demand, [...others, reservationOf(demand)]).reason);
+    return reason === undefined ? undefined : cannot(action, "exhausted", reason);
   }
 
   /** Throws the {@linkcode refusal} of a demand. Reserves nothing. */
@@ -198,8 +212,19 @@ export class ScopeLimits {
     for (const endMs = performance.now() + SURPLUS_WAIT_MS;; await sleep(SURPLUS_POLL_MS, signal)) {
       const excess = await this.#queues.run(scopes[0], async () => {
         await using locks = await this.#lock(scopes, { action, signal });
-        const others = await this.#askNodes(scopes.join(), signal);
+        let others = await this.#askNodes({ scope: scopes.join() }, signal);
         this.check(demand, others);
+        const displacedIds = this.#displaced(demand, [...others, own]).ids;
+        if (displacedIds.length > 0) {
+          this.#options.manager.removeUnclaimed(displacedIds);
+          others = await this.#askNodes({ scope: scopes.join(), displacedIds }, signal);
+          // A member may have been claimed meanwhile.
+          this.check(demand, others);
+          const isLeft = this.#displaced(demand, [...others, own]).ids.length > 0;
+          if (isLeft) {
+            return { reason: "the ready members of the scope's pools have not given way; try again" };
+          }
+        }
         const excess = this.#excess(owner, { added: [own], others, measure: "withSurplus" });
         if (excess !== undefined) return excess;
         record();
@@ -229,7 +254,10 @@ export class ScopeLimits {
   }
 
   /** Returns the reservations of the other nodes, and fetches their states and records. */
-  async #askNodes(scope: string, signal: AbortSignal): Promise<Reservation[]> {
+  async #askNodes(
+    question: { scope: string; displacedIds?: string[] },
+    signal: AbortSignal,
+  ): Promise<Reservation[]> {
     const { core, network, states, recordSync } = this.#options;
     const ask = (call: (id: string) => Promise<unknown>) =>
       askNodes(core, {
@@ -239,7 +267,7 @@ export class ScopeLimits {
       });
     const others: Reservation[] = [];
     await ask(async (id) => {
-      const answer = await network.peer(id).listReservations({ scope }, { signal, timeoutMs: ASK_MS });
+      const answer = await network.peer(id).listReservations(question, { signal, timeoutMs: ASK_MS });
       others.push(...answer.reservations);
     });
     // The states come second, so that they have every workload whose reservation had already ended.
@@ -269,6 +297,33 @@ export class ScopeLimits {
         : " during another update; try again after that update";
       return { key, reason: `${rule}, and this would make ${format(after[key])}${remedy}, or ${raise}` };
     }
+  }
+
+  /**
+   * Returns the unclaimed members that must go if these reservations are to stay within the limits. `reason` is set
+   * if the members that do not give way to the demand still exceed a limit. All nodes choose the same members.
+   */
+  #displaced(
+    { owner, displaces = () => true }: Pick<Demand, "owner" | "displaces">,
+    reserved: readonly Reservation[],
+  ): { ids: string[]; reason?: string } {
+    const ids: string[] = [];
+    for (const { scope, limits } of this.#limitsOf(owner)) {
+      const { withSurplus, unclaimed } = scopeUse(scope, this.#sources(reserved));
+      const members = unclaimed.filter(({ id }) => !ids.includes(id)).sort((a, b) =>
+        compareTexts(a.id, b.id)
+      );
+      const used = sum([withSurplus, ...members.map(({ sourceRequest }) => useOf(sourceRequest))]);
+      const exceeded = () => limits.find(({ key, limit }) => used[key] > limit);
+      for (const { id, sourceRequest } of members.filter(displaces)) {
+        if (exceeded() === undefined) break;
+        ids.push(id);
+        for (const { key } of limits) used[key] -= useOf(sourceRequest)[key];
+      }
+      const rule = members.every(displaces) ? undefined : exceeded()?.rule;
+      if (rule !== undefined) return { ids, reason: `${rule}, which its workloads and pools have reached` };
+    }
+    return { ids };
   }
 
   /** Reports whether a reservation needs more than its application has been granted already. */

@@ -4,11 +4,12 @@
  * replicas than its revisions plan. These are its surplus, of which one replica per scope does not count.
  */
 
-import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { VmSpawnRequest, WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ScopeReservation } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
+import { isPoolMember } from "../../spec/pool_members.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 import { scopeCovers } from "../../spec/scope_names.ts";
 import { quotaUse } from "../../trust/policy/candidates.ts";
@@ -35,8 +36,14 @@ export interface UseSources {
 
 type Sources = UseSources & { reserved: readonly Reservation[] };
 
-/** Returns what the revisions and single workloads of a scope need, and that amount with the surplus. */
-export function scopeUse(scope: string, sources: Sources): { planned: ScopeUse; withSurplus: ScopeUse } {
+/**
+ * Returns what the revisions and single workloads of a scope need, and that amount with the surplus. Neither has
+ * the `unclaimed` members of the scope's pools, which give way.
+ */
+export function scopeUse(
+  scope: string,
+  sources: Sources,
+): { planned: ScopeUse; withSurplus: ScopeUse; unclaimed: WorkloadState[] } {
   const reserved = sources.reserved.filter(({ owner }) => scopeCovers(scope, owner));
   const revised = reserved.filter(({ kind }) => kind === "revision").map(({ owner }) => owner);
   const names = [...new Set([...sources.apps.names, ...revised])].filter((name) => scopeCovers(scope, name));
@@ -45,18 +52,26 @@ export function scopeUse(scope: string, sources: Sources): { planned: ScopeUse; 
     names.flatMap((name) => revisionsOf(name, sources).flat()).flatMap(({ replicaIds }) => replicaIds),
   );
   const singles = new Map<string, ScopeUse>();
-  for (const { workload, workload: { id, sourceRequest: request } } of sources.core.list()) {
+  const unclaimed = new Map<string, WorkloadState>();
+  for (const { isLive, workload, workload: { id, sourceRequest: request } } of sources.core.list()) {
     if (request === undefined || request.replica !== undefined || replicaIds.has(id)) continue;
     // A job runs once, whereas any other workload that has exited can be started again.
     if (request.job !== undefined && hasEnded(workload)) continue;
-    if (scopeCovers(scope, owningApplication(request) ?? request.name)) singles.set(id, useOf(request));
+    if (!scopeCovers(scope, owningApplication(request) ?? request.name)) continue;
+    if (!isPoolMember(request)) singles.set(id, useOf(request));
+    else if (workload.status === "stopping") continue;
+    else if (workload.claimedAtMs > 0n) singles.set(id, useOf(request));
+    else if (isLive) unclaimed.set(id, workload);
   }
-  for (const each of reserved) if (each.kind === "workload") singles.set(each.id, each);
+  for (const each of reserved) {
+    if (each.kind === "workload" && !unclaimed.has(each.id)) singles.set(each.id, each);
+  }
   const uses = names.map((name) => applicationUse(name, { ...sources, reserved }));
   const planned = sum([...singles.values(), ...uses.map((use) => use.planned)]);
   const surplus = sum(uses.map((use) => use.surplus));
   const spare = largest(uses.map((use) => use.spare));
-  return { planned, withSurplus: eachResource((key) => planned[key] + surplus[key] - spare[key]) };
+  const withSurplus = eachResource((key) => planned[key] + surplus[key] - spare[key]);
+  return { planned, withSurplus, unclaimed: [...unclaimed.values()] };
 }
 
 /**
@@ -97,7 +112,7 @@ function revisionsOf(name: string, { apps }: UseSources): (readonly ServiceRelea
     .map((key) => apps.revisions.get(name, key ?? "")?.services ?? []);
 }
 
-function sum(uses: readonly ScopeUse[]): ScopeUse {
+export function sum(uses: readonly ScopeUse[]): ScopeUse {
   return eachResource((key) => uses.reduce((total, use) => total + use[key], 0));
 }
 

@@ -36,6 +36,7 @@ export interface UniquenessOptions {
   view: Pick<ClusterView, "atDomain" | "atPort" | "spawned" | "withVolume">;
   states: Pick<StateFetcher, "catchUp">;
   schedules: Pick<ScheduleRecords, "find">;
+  pools: { find(name: string): { id: string } | undefined };
   apps: AddressOwners;
   /** Returns the base domain of the URLs of workloads. */
   baseUrl: () => string;
@@ -178,6 +179,8 @@ export class Uniqueness {
     if (app !== undefined) return { id: applicationId(app.name), isEnding: app.isEnding, where: "" };
     const schedule = address.kind === "name" ? schedules.find(address.value) : undefined;
     if (schedule !== undefined) return { id: `schedule ${schedule.id}`, isEnding: false, where: "" };
+    const pool = address.kind === "name" ? this.#options.pools.find(address.value) : undefined;
+    if (pool !== undefined && pool.id !== id) return { id: `pool ${pool.id}`, isEnding: false, where: "" };
     const known = this.#owner(address);
     // There is no conflict if nothing uses the name, domain, volume or port, or if this workload itself does.
     // If a replica uses it, it belongs to the replica's application, and applications were checked above.

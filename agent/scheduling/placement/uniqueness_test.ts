@@ -30,6 +30,7 @@ async function lock(holderAt: (elapsedMs: number) => string | undefined) {
     },
     core: { named: () => undefined, isStopped: (id: string) => id === "stopped" },
     schedules: { find: () => undefined },
+    pools: { find: () => undefined },
     apps: { owner: () => undefined },
   }));
   let result: Lock | string | undefined;

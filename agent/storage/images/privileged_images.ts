@@ -25,11 +25,8 @@ export async function pinIfPrivileged(
 ): Promise<VmSpawnRequest> {
   if (!lacksPinnedImage(request)) return request;
   const { imageRef } = request;
-  const { name } = parseReference(imageRef);
-  const known = imageRecords.resolve(imageRef) ??
-    (await images.names()).find((image) => image.name === name)?.digest;
   try {
-    return { ...request, imageDigest: known ?? await images.resolve(imageRef, signal) };
+    return { ...request, imageDigest: await digestOf(imageRef, { images, imageRecords, signal }) };
   } catch (cause) {
     if (signal?.aborted || !(cause instanceof RuntimeError)) throw cause;
     throw cannot(
@@ -39,6 +36,17 @@ export async function pinIfPrivileged(
       { cause },
     );
   }
+}
+
+/** Resolves an image's name: to a loaded image, to an image in this node's store, or else in its registry. */
+export async function digestOf(
+  imageRef: string,
+  { images, imageRecords, signal }: ImageNames & { signal?: AbortSignal },
+): Promise<string> {
+  const { name } = parseReference(imageRef);
+  return imageRef.split("@").at(1) ?? imageRecords.resolve(imageRef) ??
+    (await images.names()).find((image) => image.name === name)?.digest ??
+    await images.resolve(imageRef, signal);
 }
 
 /**

@@ -23,6 +23,7 @@ import type { Workload } from "../workload.ts";
 import { STATE_REASONS } from "../../spec/state_reasons.ts";
 import { allocationOf, lastSleep, msUntilSleep, totalUse } from "./sleep_plan.ts";
 import { noteSleep, resumeVm, suspendVm } from "./suspension.ts";
+import { displaceMembers } from "../unclaimed_members.ts";
 
 /**
  * Maximum number of containerd tasks that are created concurrently for sleeping workloads, in advance of
@@ -451,7 +452,7 @@ export class Sleeper implements WorkloadSleeper {
     const workload = this.#context.workloads.get(id);
     if (workload?.phase !== "sleeping") return;
     try {
-      ledger.change(id, workload.spec);
+      if (!displaceMembers(this.#context, workload)) ledger.change(id, workload.spec);
     } catch (error) {
       await this.#refuse(workload, bareReason(error));
       throw error;

@@ -77,6 +77,7 @@ class Site extends Scene {
       core: { list: () => [] },
       certificates: { statuses: () => [] },
       schedules: { list: () => [] },
+      pools: { list: () => [] },
       unconfirmed: { list: () => [] },
       records: { list: () => [] },
       settings: { differing: () => new Map() },

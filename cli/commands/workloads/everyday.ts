@@ -74,7 +74,8 @@ export function addList(parent: Command, io: Io, finish: Finish): void {
       .addOption(jsonOption())
       .action(async (ids, options) => {
         const { list } = await import("./list.ts");
-        finish(await list(ids, { ...options, all: name === "list" || options.all || options.json }, io));
+        const showsMembers = options.all || options.json;
+        finish(await list(ids, { ...options, showsMembers, all: name === "list" || showsMembers }, io));
       });
   }
 }

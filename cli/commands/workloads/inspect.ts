@@ -61,6 +61,8 @@ function attributesOf(
     ["id", workload.id],
     ["name", workload.name],
     ["status", statusText(workload)],
+    ["size", workload.pool && `${workload.pool.size} ready on each eligible node`],
+    ["claimed", age(workload.member?.claimedAt)],
     ["reason", reason || workload.healthReason],
     ["notice", workload.notice],
     ["URL", urlText(workload)],

@@ -1,6 +1,7 @@
 import { isOneOf } from "../../../runtime/lib/one_of.ts";
 import { compareTexts } from "../../../runtime/lib/text.ts";
 import { rangeText } from "../../../agent/spec/ports.ts";
+import { isPoolMember } from "../../../agent/spec/pool_members.ts";
 import { listedName, replicaName } from "../../../agent/spec/replica_name.ts";
 import { hasReason } from "../../../agent/spec/state_reasons.ts";
 import { ClusterService, type WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -16,6 +17,8 @@ import { outlineOfFiles, resolveNames } from "../../current_project/mod.ts";
 interface ListOptions extends ClientOptions {
   allApps?: true;
   all?: true;
+  /** Whether the members of pools get lines of their own. */
+  showsMembers?: true;
   /**
    * Values of `--status`: list only workloads in these Docker container states, such as `running`. States
    * given with `--filter` are in the field `filter`.
@@ -51,7 +54,10 @@ export async function list(given: readonly string[], options: ListOptions, io: I
   const named = all.filter((each) =>
     names.length === 0 || namesOf(each).some((name) => names.includes(name))
   );
-  const shown = new Set(named.filter((each) => isShown(each, options)));
+  // A pool's line stands for its members, unless they are asked for.
+  const hasLine = ({ sourceRequest }: WorkloadState) =>
+    names.length > 0 || options.showsMembers || !isPoolMember(sourceRequest);
+  const shown = new Set(named.filter((each) => isShown(each, options) && hasLine(each)));
   const workloads = workloadsJson(
     states.map((state) => ({ ...state, workloads: state.workloads.filter((each) => shown.has(each)) })),
   );
@@ -59,7 +65,11 @@ export async function list(given: readonly string[], options: ListOptions, io: I
     await io.err(`note: only the workloads of "${names[0]}" are listed; -A lists all\n`);
   }
   if (shown.size < named.length && io.stdoutIsTerminal && !(options.status ?? options.filter)) {
-    await io.err(`note: -a lists ${named.length - shown.size} more, which have stopped or are jobs\n`);
+    await io.err(
+      `note: -a lists ${
+        named.length - shown.size
+      } more, which have stopped, or are jobs or members of pools\n`,
+    );
   }
   if (options.json) await io.out(`${JSON.stringify(workloads, null, 2)}\n`);
   else if (options.quiet) await io.out(workloads.map(({ id }) => `${id}\n`).join(""));
@@ -129,7 +139,7 @@ function table(workloads: readonly WorkloadJson[], width: number | undefined): s
  */
 function namesOf({ id, sourceRequest }: WorkloadState): string[] {
   const { name = "", replica, job } = sourceRequest ?? {};
-  if (replica === undefined) return [id, name, job?.application ?? ""].filter(Boolean);
+  if (replica === undefined) return [id, name, job?.application ?? "", job?.pool ?? ""].filter(Boolean);
   return [id, replica.application, `${replica.application}/${replica.service}`, replicaName(replica)];
 }
 
@@ -168,9 +178,17 @@ export function portsText(
  * one. Omits the exit if the workload has a newer reason not to run, for example a failed restart.
  */
 export function statusText(
-  { status, exitCode, exitReason, reasonCode, health, schedule }: WorkloadJson,
+  { status, exitCode, exitReason, reasonCode, health, schedule, pool, member }: WorkloadJson,
 ): string {
   if (schedule !== undefined) return scheduleText(schedule);
+  if (pool !== undefined) return `pool (${pool.ready} ready, ${pool.claimed} claimed)`;
+  if (member !== undefined && status === "running") {
+    return member.claimedAt !== undefined
+      ? "running (claimed)"
+      : member.isReady
+      ? "running (ready)"
+      : "starting";
+  }
   if (health !== undefined && status !== "unreachable" && status !== "stalled") {
     return `${status} (${health})`;
   }

@@ -3,6 +3,7 @@ import {
   VmSpawnRequestSchema,
   type VmSpawnResponse,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { PoolService } from "../../../proto/gen/hypercore/v1/pool_pb.ts";
 import { ScheduleService } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
@@ -66,8 +67,12 @@ export async function spawn(
     ...await readPolicy(options.policy, io),
   };
   const api = connectApi(options, io);
+  if (options.pool !== undefined && options.schedule !== undefined) {
+    throw new UsageError("--pool cannot be combined with --schedule");
+  }
   if (options.schedule !== undefined) return await schedule(options.schedule, { request, options, api, io });
   if (options.timeZone !== undefined) throw new UsageError("--time-zone needs --schedule");
+  if (options.pool !== undefined) return await createPool(options.pool, { request, options, api, io });
   const { id, url, node } = await startWorkload(api, request, io);
   for (const warning of otherProtocolWarnings(options.ports ?? new Map())) await warn(warning, io);
   await io.out(
@@ -81,16 +86,28 @@ export function imageArgument(text: string): string {
   return orUsageError(() => parseImageRef(text), "image");
 }
 
+interface SpawnCall {
+  request: SpawnMessage;
+  options: SpawnOptions & { json?: true };
+  api: Api;
+  io: Io;
+}
+
+/** Creates or replaces a pool. Prints the pool's id. */
+async function createPool(size: number, { request: given, options, api, io }: SpawnCall): Promise<number> {
+  const request = create(VmSpawnRequestSchema, given);
+  // Other flags and hac.toml imply a runtime, but only an explicit choice may weaken a pool's isolation.
+  if (request.runtime && options.runtime === undefined && options.provider !== "runc") {
+    request.runtime.name = "";
+  }
+  const { id } = await api.client(PoolService).create({ size, request }, { timeoutMs: CALL_TIMEOUT_MS })
+    .catch(api.failure(`Cannot create a pool of "${request.imageRef}"`));
+  await io.out(options.json ? `${JSON.stringify({ id })}\n` : `${id}\n`);
+  return exitCode.ok;
+}
+
 /** Creates a cron schedule for the workload. Prints the schedule's id. */
-async function schedule(
-  cron: string,
-  { request, options, api, io }: {
-    request: SpawnMessage;
-    options: SpawnOptions & { json?: true };
-    api: Api;
-    io: Io;
-  },
-): Promise<number> {
+async function schedule(cron: string, { request, options, api, io }: SpawnCall): Promise<number> {
   const message = { cron, timeZone: options.timeZone, request: create(VmSpawnRequestSchema, request) };
   const action = `Cannot schedule "${request.imageRef}"`;
   const createSchedule = ({ allowsSharedWrites }: { allowsSharedWrites?: boolean }) =>

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { HELPER_MEMORY_BYTES, Helpers } from "../../../runtime/sandbox/helpers.ts";
+import { HELPER_MEMORY_BYTES } from "../../../runtime/contract/helper.ts";
+import { Helpers } from "../../../runtime/sandbox/helpers.ts";
 import { checkRecovery, checkSandbox, deadline, outcome } from "../../../runtime/sandbox/testing.ts";
 import { vmBench } from "../../../runtime/vm/testing.ts";
 

@@ -29,6 +29,7 @@ import {
 import type { Serving } from "../routing/service_plan.ts";
 import { UnattendedWorkloads } from "./unattended.ts";
 import { Witnesses } from "../liveness/witnesses.ts";
+import { isPoolMember } from "../../../spec/pool_members.ts";
 
 /** Minimum interval between updates of the failover plan (see {@linkcode Failover.replan}), in milliseconds. */
 const REPLAN_MS = 500;
@@ -146,6 +147,7 @@ export class Failover implements RescheduleView {
       const deadMs = (absent.get(from) ?? view)?.deadMs ?? view?.heardMs ?? 0;
       if (!this.#isConfirmed({ from, deadMs })) continue;
       this.#bury(id, generation);
+      if (isPoolMember(best.state.sourceRequest)) continue;
       this.#context.note(from, `Removing workload "${id}" of an unreachable node: ${EXPIRED}`);
     }
   }

@@ -99,6 +99,7 @@ const KINDS = {
   "request": withoutHistory(row("requests", "refused", "suspended", "omitted", "owned")),
   "schedule-run": row("general", "refused", "kept", "adds", "owned"),
   "schedule": row("general", "refused", "suspended", "adds", "owned"),
+  "sandbox-pool": row("general", "refused", "suspended", "adds", "owned"),
   "image": row("general", "refused", "suspended", "omitted", "owned"),
   "volume": row("volumes", "replaced", "kept", "omitted", "owned"),
   "volume-default/copies": row("general", "refused", "listed", "adds", "stays"),

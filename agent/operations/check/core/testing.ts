@@ -20,6 +20,7 @@ export function problemsOf(snapshot: Snapshot): Finding[] {
   const sources = fake<RuleSources>({
     core: { list: () => [] },
     schedules: { list: () => [] },
+    pools: { list: () => [] },
     unconfirmed: { list: () => [] },
     records: { list: () => [], read: () => undefined },
     settings: { differing: () => new Map() },

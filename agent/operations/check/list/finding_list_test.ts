@@ -42,6 +42,7 @@ function site() {
     core: { list: () => [] },
     certificates: { statuses: () => [] },
     schedules: { list: () => [] },
+    pools: { list: () => [] },
     unconfirmed: { list: () => [] },
     records: { list: () => [], read: () => undefined },
     settings: { differing: () => new Map() },

@@ -38,6 +38,7 @@ const TOPICS: Readonly<Record<string, readonly Finding["topic"][]>> = {
   volume: ["copies", "volume", "restore", "missing", "damage", "deleted-files"],
   domain: ["domain", "certificate"],
   schedule: ["schedule"],
+  pool: ["pool"],
   ingress: ["entry"],
 };
 

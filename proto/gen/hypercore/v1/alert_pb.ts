@@ -25,7 +25,7 @@ export type Trouble = Message<"hypercore.v1.Trouble"> & {
    *
    * @generated from field: string topic = 1;
    */
-  topic: "node" | "application" | "workload" | "majority" | "unreachable" | "condition" | "runtime" | "disk" | "inodes" | "clock" | "version" | "programs" | "access" | "port" | "addresses" | "tunnel" | "network" | "firewall" | "backup" | "offsite" | "replicas" | "rollout" | "restore" | "volume" | "copies" | "damage" | "deleted-files" | "data" | "folder" | "mount" | "home" | "move" | "file" | "entry" | "visitors" | "domain" | "certificate" | "schedule" | "closed" | "settings" | "suspended" | "limit" | "missing" | "url" | "containment" | "scope-disk" | "revoked" | "policy" | NewerValue;
+  topic: "node" | "application" | "workload" | "majority" | "unreachable" | "condition" | "runtime" | "disk" | "inodes" | "clock" | "version" | "programs" | "access" | "port" | "addresses" | "tunnel" | "network" | "firewall" | "backup" | "offsite" | "replicas" | "rollout" | "restore" | "volume" | "copies" | "damage" | "deleted-files" | "data" | "folder" | "mount" | "home" | "move" | "file" | "entry" | "visitors" | "domain" | "certificate" | "schedule" | "pool" | "closed" | "settings" | "suspended" | "limit" | "missing" | "url" | "containment" | "scope-disk" | "revoked" | "policy" | NewerValue;
 
   /**
    * @generated from field: string subject = 2;

@@ -201,12 +201,12 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
    * node dies), "majority", "unreachable", "condition", "runtime", "disk", "inodes", "clock", "version",
    * "programs", "access", "port", "addresses", "tunnel", "network", "firewall", "backup", "offsite",
    * "replicas", "rollout", "restore", "volume", "copies", "damage", "deleted-files", "data", "folder",
-   * "mount", "home", "move", "file", "entry", "visitors", "domain", "certificate", "schedule", "closed",
+   * "mount", "home", "move", "file", "entry", "visitors", "domain", "certificate", "schedule", "pool", "closed",
    * "settings", "suspended", "limit", "missing", "url", "containment", "scope-disk", "revoked" or "policy".
    *
    * @generated from field: string topic = 2;
    */
-  topic: "node" | "application" | "workload" | "majority" | "unreachable" | "condition" | "runtime" | "disk" | "inodes" | "clock" | "version" | "programs" | "access" | "port" | "addresses" | "tunnel" | "network" | "firewall" | "backup" | "offsite" | "replicas" | "rollout" | "restore" | "volume" | "copies" | "damage" | "deleted-files" | "data" | "folder" | "mount" | "home" | "move" | "file" | "entry" | "visitors" | "domain" | "certificate" | "schedule" | "closed" | "settings" | "suspended" | "limit" | "missing" | "url" | "containment" | "scope-disk" | "revoked" | "policy" | NewerValue;
+  topic: "node" | "application" | "workload" | "majority" | "unreachable" | "condition" | "runtime" | "disk" | "inodes" | "clock" | "version" | "programs" | "access" | "port" | "addresses" | "tunnel" | "network" | "firewall" | "backup" | "offsite" | "replicas" | "rollout" | "restore" | "volume" | "copies" | "damage" | "deleted-files" | "data" | "folder" | "mount" | "home" | "move" | "file" | "entry" | "visitors" | "domain" | "certificate" | "schedule" | "pool" | "closed" | "settings" | "suspended" | "limit" | "missing" | "url" | "containment" | "scope-disk" | "revoked" | "policy" | NewerValue;
 
   /**
    * Name of the node, application, workload, volume or domain. For ingress, a floating address or "command".

@@ -1031,11 +1031,11 @@ export type WorkloadEvent = Message<"hypercore.v1.WorkloadEvent"> & {
   /**
    * One of "spawned", "started", "exited", "oom-killed", "restart-scheduled", "disk-nearly-full",
    * "connections-dropped", "completed", "failed", "stopped", "healthy", "unhealthy", "backup-failed",
-   * "backed-up" (after a failure), "sleeping", "woken", "wake-failed".
+   * "backed-up" (after a failure), "sleeping", "woken", "wake-failed", "claimed" (a member of a pool).
    *
    * @generated from field: string type = 3;
    */
-  type: "spawned" | "started" | "exited" | "oom-killed" | "restart-scheduled" | "disk-nearly-full" | "connections-dropped" | "completed" | "failed" | "stopped" | "healthy" | "unhealthy" | "backup-failed" | "backed-up" | "sleeping" | "woken" | "wake-failed" | NewerValue;
+  type: "spawned" | "started" | "exited" | "oom-killed" | "restart-scheduled" | "disk-nearly-full" | "connections-dropped" | "completed" | "failed" | "stopped" | "healthy" | "unhealthy" | "backup-failed" | "backed-up" | "sleeping" | "woken" | "wake-failed" | "claimed" | NewerValue;
 
   /**
    * Human-readable description of the event.

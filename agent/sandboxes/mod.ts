@@ -1,0 +1,6 @@
+/**
+ * Sandboxes are workloads that clients claim from pools, use, and delete. pools/ keeps this node's share of each
+ * pool ready, and hands out its members.
+ */
+
+export { adoptSandboxes, openPools, type Pools } from "./pools/mod.ts";

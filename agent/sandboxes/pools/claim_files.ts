@@ -1,0 +1,73 @@
+import { cannot } from "../../../runtime/lib/errors.ts";
+import { unlessMissing } from "../../../runtime/lib/files.ts";
+import { DEFAULT_LIFE_MS, MAX_LIFE_MS } from "../../scheduling/pools/pool_request.ts";
+import { inRange } from "../../spec/invalid.ts";
+
+/** Maximum size of a claim's metadata and variables together, as JSON, in bytes. */
+export const MAX_CLAIM_BYTES = 65_536;
+
+/** Who has a sandbox, and until when. Times are in milliseconds since the epoch. */
+export interface Claim {
+  tokenName: string;
+  /** The random part of the id that the client gets. It is never published. */
+  secret: string;
+  claimedAtMs: number;
+  /** The deadline at the claim. `hypercore extend` postpones only the workload's own expiry time. */
+  expiresAtMs: number;
+  metadata: Record<string, string>;
+  /** Variables for each command. They are as secret as those of any workload. */
+  env: Record<string, string>;
+}
+
+export interface ClaimRequest
+  extends Pick<Claim, "tokenName" | "secret">, Partial<Pick<Claim, "metadata" | "env">> {
+  /** Time from the claim to the sandbox's removal; five minutes by default. */
+  lifeMs?: number;
+}
+
+/** Throws `invalid` if a request exceeds a limit. */
+export function checkClaim({ lifeMs = DEFAULT_LIFE_MS, metadata, env }: ClaimRequest): void {
+  inRange(lifeMs, { field: "life", min: 1, max: MAX_LIFE_MS, unit: "ms" });
+  if (new TextEncoder().encode(JSON.stringify([metadata, env])).length <= MAX_CLAIM_BYTES) return;
+  throw cannot("claim a sandbox", "invalid", `its metadata and variables exceed ${MAX_CLAIM_BYTES} bytes`);
+}
+
+export function newClaim(request: ClaimRequest, nowMs: number): Claim {
+  const { tokenName, secret, lifeMs = DEFAULT_LIFE_MS, metadata = {}, env = {} } = request;
+  return { tokenName, secret, claimedAtMs: nowMs, expiresAtMs: nowMs + lifeMs, metadata, env };
+}
+
+/**
+ * Stores each claim in a file that is named after the workload's id. The files outlive the agent. They need not
+ * outlive a boot, because no sandbox does, so nothing is synced.
+ */
+export class ClaimFiles {
+  readonly #dir: string;
+
+  constructor(stateDir: string) {
+    this.#dir = `${stateDir}/claims`;
+  }
+
+  /** Returns the claims by workload id. A file that a killed agent has left incomplete has no claim. */
+  load(): Map<string, Claim | undefined> {
+    Deno.mkdirSync(this.#dir, { recursive: true, mode: 0o700 });
+    return new Map(Array.from(Deno.readDirSync(this.#dir), ({ name }) => [name, this.#read(name)]));
+  }
+
+  write(id: string, claim: Claim): void {
+    Deno.writeTextFileSync(`${this.#dir}/${id}`, JSON.stringify(claim), { mode: 0o600 });
+  }
+
+  remove(id: string): void {
+    unlessMissing(() => Deno.removeSync(`${this.#dir}/${id}`));
+  }
+
+  #read(id: string): Claim | undefined {
+    try {
+      const claim: Claim = JSON.parse(Deno.readTextFileSync(`${this.#dir}/${id}`));
+      return [claim.claimedAtMs, claim.expiresAtMs].every(Number.isSafeInteger) ? claim : undefined;
+    } catch {
+      return undefined;
+    }
+  }
+}
