@@ -62,7 +62,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
 const SUBSYSTEMS: Record<string, readonly string[]> = {
   node: [],
   api: [],
-  sandboxes: ["pools"],
+  sandboxes: ["calls", "pools"],
   operations: [
     "monitoring",
     "history",

@@ -141,6 +141,11 @@ export const TESTS_BY_ACTOR: Record<string, Record<string, string[]>> = {
       "a guest gets IPv6 when its node does, and sees IPv6 clients",
     ],
   },
+  "A sandbox": {
+    "tests/e2e/api/sandbox_e2e_test.ts": [
+      "a sandbox does not reach its node, and junk on its helper's pipe fails only its own call",
+    ],
+  },
   "A neighboring application": {
     "tests/e2e/trust/directories_steps.ts": [
       "a directory that a deploy has allowed serves only its application",

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # make demo: builds hypercore and demonstrates a cluster of three nodes on this machine: a workload is spawned and served by
-# each node, and a guest book is deployed with a mirrored database. The node of both dies, both continue elsewhere, and the node returns.
+# each node, a command runs in a sandbox, and a guest book is deployed with a mirrored database. The node of both dies, both continue elsewhere, and the node returns.
 # tools/demo.sh stop (make demo-stop): removes everything except installed packages and ./hypercore.
 #
 # Each node is an agent with its own network namespace, containerd and /run/netns; a bridge connects the nodes. Variables:
@@ -182,6 +182,26 @@ show_pages() {
   done
 }
 
+# v1 METHOD PATH [JSON]: calls the API for sandboxes on node n1.
+v1() {
+  on_node 1 curl --noproxy '*' -sS --fail-with-body --max-time 130 -X "$1" -H @- "http://127.0.0.1:8001/v1$2" -d "${3-}" \
+    <<<"Authorization: Bearer $(cat "$data/n1/token")"
+}
+
+show_sandbox() {
+  local sandbox command='{"argv": ["/bin/sh", "-c", "echo Hello from a sandbox."]}'
+  run hc 1 spawn "$1" --name box --pool 1 --runtime runc --mem 64 --disk 64m
+  echo "\$ curl http://127.0.0.1:8001/v1/vms -d '{\"restore_pool\": \"box\"}'"
+  sandbox=$(v1 POST /vms '{"restore_pool": "box"}') || die "cannot claim a sandbox: $sandbox"
+  echo "$sandbox"
+  sandbox=$(cut -d'"' -f4 <<<"$sandbox")
+  echo "\$ curl http://127.0.0.1:8001/v1/vms/$sandbox/exec -d '$command'   # its output, decoded"
+  v1 POST "/vms/$sandbox/exec" "$command" | cut -d'"' -f4 | base64 -d
+  hc 1 list box
+  v1 DELETE "/vms/$sandbox"
+  run hc 1 stop box
+}
+
 # Fails if packets to some address of the demo's network would leave by another interface.
 check_network() {
   local taken
@@ -239,6 +259,9 @@ start() {
 
   say "its page, through every node"
   show_pages
+
+  say "a sandbox: each node keeps a container ready, and a program claims one over HTTP"
+  show_sandbox "$image"
 
   say "a guest book from its Compose file: a web server, and PostgreSQL with each commit on at least two nodes"
   HYPERCORE="$data/hc 1" run "$root/examples/deploy.sh" guestbook --copies 2

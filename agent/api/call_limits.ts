@@ -60,7 +60,10 @@ export class CallLimits {
   }
 
   /** Counts an API call against the rate limits of the client's token. Returns a refusal if it exceeds one. */
-  admit({ name }: Principal, rule: Pick<AccessRule, "recorded" | "entersWorkload">): RateRefusal | undefined {
+  admit(
+    { name }: Principal,
+    rule: Pick<AccessRule, "recorded" | "entersWorkload" | "isStep">,
+  ): RateRefusal | undefined {
     if (name === LOCAL.name || name === ANYONE.name) return undefined;
     const refusal = (reason: string, waitMs = 1_000): RateRefusal => {
       const retryAfterSeconds = Math.ceil(waitMs / 1_000);
@@ -71,7 +74,9 @@ export class CallLimits {
       };
     };
     const nowMs = this.#nowMs();
-    if (this.#open.countOf(name) >= MAX_OPEN_CALLS) return refusal(`has ${MAX_OPEN_CALLS} open calls`);
+    if (!rule.isStep && this.#open.countOf(name) >= MAX_OPEN_CALLS) {
+      return refusal(`has ${MAX_OPEN_CALLS} open calls`);
+    }
     if (!this.#all.take(name, nowMs)) return refusal(`makes more than ${MAX_CALL_RATE} calls per second`);
     const cost = rule.entersWorkload ? 1 + RESERVED_FOR_CHANGES : 1;
     const waitMs = this.#recorded.dueMs(name, { cost, nowMs }) - nowMs;

@@ -143,10 +143,11 @@ export function holdCall(
   auth: AuthHeaders,
   policy: GuardPolicy,
   client: Principal | undefined,
+  { isStep }: Pick<AccessRule, "isStep"> = {},
 ): OpenCall | undefined {
   if (client === undefined || policy.principalOf === undefined) return undefined;
   if (client === LOCAL && bearerOf(auth) !== undefined) return undefined;
-  return policy.openCalls?.hold(client.name, () => {
+  return policy.openCalls?.hold(isStep ? undefined : client.name, () => {
     const current = authenticate(auth, policy);
     return !("kind" in current) && hasRole(current, client.role);
   });

@@ -17,11 +17,13 @@ import type { DesiredState } from "../apps/desired_state.ts";
 import type { Calls } from "../calls/mod.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";
 import { eventMetrics, type MetricsPart } from "../rpc/metrics.ts";
+import type { ClusterSandboxes } from "../sandboxes/mod.ts";
 import type { SchedulingSubsystem } from "../scheduling/mod.ts";
 import type { NodeContext } from "../subsystem.ts";
 import { AuditLog } from "./audit/audit_log.ts";
 import { serveAudit } from "./audit/mod.ts";
 import { recordPeerCalls } from "./audit/record_calls.ts";
+import { CommandOutputs } from "./http/command_outputs.ts";
 import { BrowserSessions, LoginCodes, SessionList } from "./http/logins.ts";
 import { httpApp } from "./http/mod.ts";
 import type { Cluster } from "../cluster/state/mod.ts";
@@ -90,6 +92,7 @@ export interface ApiOptions {
   cluster: Cluster;
   /** Handles the requests of the plain HTTP API. */
   calls: Calls;
+  sandboxes: ClusterSandboxes;
   desired: DesiredState;
   audit: AuditLog;
   ballast: Pick<Ballast, "makeSpace" | "requireSpace">;
@@ -172,6 +175,8 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
   const app = httpApp({
     api: calls.workloads,
     files: calls.singleFiles,
+    sandboxes: options.sandboxes,
+    outputs: new CommandOutputs(),
     view,
     guard,
     logins,

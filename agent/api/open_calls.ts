@@ -16,14 +16,14 @@ export interface OpenCall extends Disposable {
  */
 export class OpenCalls {
   /** The open calls, by client name. */
-  readonly #calls = new Map<string, Set<{ isValid: () => boolean; access: AbortController }>>();
+  readonly #calls = new Map<string | undefined, Set<{ isValid: () => boolean; access: AbortController }>>();
   #checks: Loop | undefined;
 
   /**
    * Registers a call of the client `name`. `isValid` reports whether the client's credentials are still
-   * accepted.
+   * accepted. A call without a name counts for no client.
    */
-  hold(name: string, isValid: () => boolean): OpenCall {
+  hold(name: string | undefined, isValid: () => boolean): OpenCall {
     const call = { isValid, access: new AbortController() };
     const calls = this.#calls.getOrInsert(name, new Set()).add(call);
     this.#checks ??= repeat(() => this.check(), { everyMs: RECHECK_MS });

@@ -62,6 +62,12 @@ export const USER_CALLS = {
       "WorkloadService/Extend": { ...BOX, ttlSeconds: 600 },
     },
   },
+  "Sandboxes": {
+    description: "Pools, and the machines for untrusted code that clients claim from them.",
+    examples: {
+      "PoolService/Create": { size: 8, request: { name: "acme-base", imageRef: "python:3", memory: 512 } },
+    },
+  },
   "Logs": {
     description: "Logs and events.",
     examples: {

@@ -1,9 +1,5 @@
 import type { ServiceImpl } from "@connectrpc/connect";
-import {
-  FileService,
-  type PutFileRequest,
-  type WriteFilesRequest,
-} from "../../proto/gen/hypercore/v1/files_pb.ts";
+import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import { Slots } from "../../runtime/lib/locks.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
@@ -83,7 +79,7 @@ export function clusterFiles({ local, view, network }: ClusterFilesOptions): Fil
 
 /** Yields the data of an upload's remaining messages. */
 export async function* dataOf(
-  rest: AsyncIterator<WriteFilesRequest | PutFileRequest>,
+  rest: AsyncIterator<{ request: { case: "data"; value: Uint8Array } | { case: "start" | undefined } }>,
 ): AsyncGenerator<Uint8Array> {
   for (let next = await rest.next(); !next.done; next = await rest.next()) {
     if (next.value.request.case === "data") yield next.value.request.value;

@@ -33,7 +33,7 @@ import { openHostPorts, openNetwork, openPrivateNetworks } from "../network/mod.
 import { openOperations } from "../operations/mod.ts";
 import type { Proxy } from "../proxy/types.ts";
 import type { Feature } from "../rpc/mod.ts";
-import { adoptSandboxes, openPools, type Pools } from "../sandboxes/mod.ts";
+import { adoptSandboxes, openPools, openSandboxCalls, type Pools } from "../sandboxes/mod.ts";
 import { ownCandidate } from "../scheduling/placement/mod.ts";
 import type { NodeBeacon } from "../trust/beacon/node_beacon.ts";
 import type { Candidate } from "../trust/policy/candidates.ts";
@@ -240,6 +240,7 @@ export async function startNode(
   const pools: Pools = stack.add(
     openPools(node, { ...machine, cluster, manager, placement, records: desired.pools, adopted }),
   );
+  const { clusterSandboxes } = stack.add(openSandboxCalls(node, { cluster, pools, desired }));
   const operations = openOperations(node, {
     ...machine,
     cluster,
@@ -312,6 +313,7 @@ export async function startNode(
     ...machine,
     cluster,
     calls,
+    sandboxes: clusterSandboxes,
     desired,
     tokens,
     audit,

@@ -24,6 +24,8 @@ export interface AccessRule {
    * host privileges, the call needs the role `admin`.
    */
   entersWorkload?: true;
+  /** Set for a step in a sandbox. It counts against the limits of that sandbox, not against the token's open calls. */
+  isStep?: true;
 }
 
 /** Settings for recording the calls of a method in the audit log. */

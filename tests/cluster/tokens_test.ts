@@ -61,6 +61,7 @@ const READ = words(`
 /** Calls that the role `operate` permits in addition. All others need the role `admin`. */
 const OPERATE = words(`
   /files /logs /spawn /stop
+  /v1/groups /v1/vms /v1/vms/{id} /v1/vms/{id}/exec /v1/vms/{id}/files
   AppService/Acknowledge AppService/Backup AppService/Pull AppService/Restore
   AppService/Deploy AppService/Remove AppService/Restart AppService/Rollback AppService/Scale AppService/Update
   AppService/Run AppService/Start AppService/Stop AppService/AwaitCopies AppService/GetFolders AppService/ListBuilds

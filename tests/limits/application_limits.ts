@@ -6,7 +6,7 @@ import { gzipSync } from "node:zlib";
 import { BinaryWriter, WireType } from "@bufbuild/protobuf/wire";
 import { encodeEnvelope } from "@connectrpc/connect/protocol";
 import { MAX_MESSAGE_BYTES, MAX_REQUEST_OBJECTS, MAX_REQUEST_VALUES } from "../../agent/api/call_limits.ts";
-import { MAX_BODY_BYTES } from "../../agent/api/http/mod.ts";
+import { MAX_BODY_BYTES } from "../../agent/api/http/route.ts";
 import { MAX_VALUE_BYTES } from "../../agent/cluster/records/core/limits.ts";
 import * as apps from "../../agent/apps/core/limits.ts";
 import { MAX_BACKUP_VOLUMES } from "../../agent/spec/backup_plan.ts";

@@ -22,7 +22,7 @@ paths=(
   tests/long/node/from_docker_test.ts
   tests/long/node/volume_files_test.ts
   tests/long/clusters/migration_from_docker_test.ts
-  tests/long/api/sandbox_test.ts
+  tests/long/api/commands_and_files_test.ts
   tests/long/runtimes/userns_test.ts
   tests/long/runtimes/image_repair_test.ts
 )

@@ -201,7 +201,7 @@ export const CLAIMS: readonly Claim[] = [
   {
     words: "run untrusted code",
     test: "curl and a token with a scope run untrusted code through any node",
-    file: "tests/long/api/sandbox_test.ts",
+    file: "tests/long/api/commands_and_files_test.ts",
   },
   { words: "deploy of 3 services", test: "rollouts", file: "tests/bench/peers/mod.ts" },
   { words: "idle memory with 50 containers", test: "memory", file: "tests/bench/peers/mod.ts" },

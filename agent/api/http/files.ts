@@ -20,7 +20,7 @@ export const MAX_UPLOAD_PAUSE_MS = 60_000;
  * Headers that keep browsers from rendering a downloaded file. The content comes from a workload, and must
  * not run on the same origin as the dashboard.
  */
-const DOWNLOAD_HEADERS = {
+export const DOWNLOAD_HEADERS = {
   "content-type": "application/octet-stream",
   "content-disposition": "attachment",
   "x-content-type-options": "nosniff",
@@ -41,43 +41,62 @@ export async function download(
   files: Pick<SingleFiles, "get">,
   { call, isHead, open, log }: { call: FileCall; isHead: boolean; open: Disposable; log: Log },
 ): Promise<Response> {
+  const headers = new Headers(DOWNLOAD_HEADERS);
+  const body = await streamedBody(async function* (signal) {
+    for await (const { sizeBytes, data } of files.get({ ...call, signal })) {
+      headers.set("content-length", String(sizeBytes));
+      yield data;
+    }
+  }, {
+    signal: call.signal,
+    open,
+    onError: (error) => log.debug("a download was interrupted", { error: String(error) }),
+  });
+  if (isHead) await body.cancel();
+  return new Response(isHead ? null : body, { headers });
+}
+
+/**
+ * Returns the body of a response once `start` has yielded its first chunk. An error before that is thrown, and a
+ * later one ends the body after `onError`. `open` is disposed when the body ends or `signal` aborts.
+ */
+export async function streamedBody(
+  start: (signal: AbortSignal) => AsyncGenerator<Uint8Array, void>,
+  { signal, open, onError }: { signal: AbortSignal; open: Disposable; onError: (error: unknown) => void },
+): Promise<ReadableStream<Uint8Array>> {
   const over = new AbortController();
-  const parts = files.get({ ...call, signal: over.signal });
+  const parts = start(over.signal);
   const end = async () => {
-    call.signal.removeEventListener("abort", end);
-    over.abort(call.signal.reason);
+    signal.removeEventListener("abort", end);
+    over.abort(signal.reason);
     open[Symbol.dispose]();
     // Errors are ignored, because the client already has the response or has disconnected.
-    await parts.return(undefined).catch(() => {});
+    await parts.return().catch(() => {});
   };
   const next = () =>
     parts.next().catch(async (error) => {
       await end();
       throw error;
     });
-  call.signal.addEventListener("abort", end);
-  if (call.signal.aborted) over.abort(call.signal.reason);
-  const { sizeBytes, data } = (await next()).value!;
-  const headers = { ...DOWNLOAD_HEADERS, "content-length": String(sizeBytes) };
-  if (isHead) return await end().then(() => new Response(null, { headers }));
-  const body = new ReadableStream<Uint8Array>({
-    start: (controller) => controller.enqueue(data),
+  signal.addEventListener("abort", end);
+  if (signal.aborted) over.abort(signal.reason);
+  const first = await next();
+  return new ReadableStream<Uint8Array>({
+    start: (controller) => controller.enqueue(first.value ?? new Uint8Array()),
     async pull(controller) {
-      // Catch a failed read of the download here. If it reached the response stream, the web framework Hono
-      // would print it with a stack trace.
-      const part = await next().catch((error) =>
-        log.debug("a download was interrupted", { error: String(error) })
-      );
+      // Catch a failed read here. If it reached the response stream, the web framework Hono would print it with a
+      // stack trace.
+      const part = await next().catch(onError);
       if (part && !part.done) {
-        spent.add(part.value.data.length);
-        return controller.enqueue(part.value.data);
+        spent.add(part.value.length);
+        return controller.enqueue(part.value);
       }
+      if (part && signal.aborted) onError(signal.reason);
       await end();
       controller.close();
     },
     cancel: end,
   });
-  return new Response(body, { headers });
 }
 
 /**

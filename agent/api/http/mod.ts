@@ -4,9 +4,8 @@
  * server.ts opens the port, and passes the API calls of the dashboard to the handler of the API port.
  */
 
-import { Buffer } from "node:buffer";
 import { type DescService, type JsonObject, toJson } from "@bufbuild/protobuf";
-import { type Context, Hono } from "hono";
+import { Hono } from "hono";
 import {
   NodeSchema,
   type NodesStateResponse,
@@ -17,7 +16,6 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isLoopback } from "../../../runtime/lib/hosts.ts";
-import { parseStrictJson } from "../../../runtime/lib/json.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterCalls } from "../../calls/cluster_calls.ts";
 import type { SingleFiles } from "../../calls/single_files.ts";
@@ -25,27 +23,25 @@ import { SPAWN_FIELDS } from "../../calls/spawn_scope.ts";
 import type { AccessRule } from "../../rpc/access.ts";
 import { type Audit, STARTED } from "../../rpc/audit_entry.ts";
 import type { MetricsPart } from "../../rpc/metrics.ts";
-import { hasRole, type Principal } from "../../rpc/principal.ts";
-import { limitRequest, type Scope } from "../../rpc/scope.ts";
+import { hasRole } from "../../rpc/principal.ts";
+import { limitRequest } from "../../rpc/scope.ts";
 import { checkHostRole } from "../../spec/host/host_privileges.ts";
 import { checkSpawn } from "../../apps/validation/token_mounts.ts";
 import { MAX_UNRECORDED_MS, recordRefusal } from "../audit/record_calls.ts";
 import { ACCESS_LOST, authorize, type GuardPolicy, holdCall, retryHeader } from "../guard.ts";
 import { unprivilegedWorkload } from "../interceptors.ts";
 import { visibleTo } from "../read_role.ts";
-import { requestFromJson } from "../request_json.ts";
 import { type ScopeView, tokenScope } from "../scope.ts";
 import { DASHBOARD_ACCESS, dashboardHeaders, dashboardRoutes, type Logins, loginToken } from "./dashboard.ts";
 import { download, upload, withStatus } from "./files.ts";
 import { HttpError } from "./http_error.ts";
-import { NUMBER_FIELDS, openApiDocument, type Operation, type QueryParameter } from "./openapi.ts";
+import { NUMBER_FIELDS, openApiDocument, type QueryParameter } from "./openapi.ts";
 import { ownMetrics } from "./own_metrics.ts";
+import { type AppContext, type Env, PATH, readRequest, type Route } from "./route.ts";
+import { V1_ROUTES, type V1Options, v1Pattern } from "./v1.ts";
 import { withListing } from "../../spec/labels.ts";
 
-/** Maximum size of a request body, in bytes. A larger body is rejected with 413. */
-export const MAX_BODY_BYTES = 1 << 20;
-
-export interface HttpAppOptions {
+export interface HttpAppOptions extends V1Options {
   api: Pick<ClusterCalls, "spawn" | "stop" | "list" | "logs">;
   files: Pick<SingleFiles, "get" | "put">;
   view: ScopeView;
@@ -65,60 +61,10 @@ export interface HttpAppOptions {
   metrics: (part: MetricsPart) => Promise<{ contentType: string; body: string }>;
 }
 
-/** Context that the server attaches to each request (Hono bindings). */
-export interface Bindings {
-  /** IP address of the client. */
-  host: string;
-  /** Aborts if the client disconnects before the end of the response. */
-  signal: AbortSignal;
-  /**
-   * Called with the name of the client's token once the client is authorized. Not called for paths that need
-   * no token.
-   */
-  accepted: (name: string) => void;
-}
-
-interface Env {
-  Bindings: Bindings;
-  Variables: {
-    /** The authorized client; absent on paths that need no token. */
-    client?: Principal;
-    /** The objects that the client may see and change. */
-    scope: Scope | undefined;
-    /** Aborts if the client disconnects or loses access. */
-    signal: AbortSignal;
-    /** Aborts if the client's token or login becomes invalid. Absent if that cannot happen. */
-    ended?: AbortSignal;
-    /**
-     * Keeps the request registered as an open call of the client until the handler returns. A handler that
-     * streams can take over the registration with `move()`.
-     */
-    held: DisposableStack;
-    /** Token with which a browser logs in. */
-    token?: string;
-    /** Id or name of the object of the request, such as a workload, for the audit log. */
-    object?: string;
-  };
-}
-
-type AppContext = Context<Env>;
-
-/** A path of the HTTP API with its handler. */
-interface Route extends Operation {
-  handle(c: AppContext, options: HttpAppOptions): Response | Promise<Response>;
-}
-
 const ID: QueryParameter = {
   name: "id",
   description: "Id or name",
   example: "acme-box",
-  required: true,
-  schema: { type: "string" },
-};
-const PATH: QueryParameter = {
-  name: "path",
-  description: "Absolute path in the workload",
-  example: "/tmp/hello.txt",
   required: true,
   schema: { type: "string" },
 };
@@ -134,7 +80,7 @@ const TAIL: QueryParameter = {
  * The routes of the HTTP API, by path. The router, the access rules and the OpenAPI document are all derived
  * from this table.
  */
-const ROUTES: Readonly<Record<string, Route>> = {
+const ROUTES: Readonly<Record<string, Route<HttpAppOptions>>> = {
   "/spawn": {
     summary: "Start a workload",
     group: "Workloads",
@@ -253,14 +199,19 @@ const ROUTES: Readonly<Record<string, Route>> = {
     response: "application/json",
     async handle(c, { version, services }) {
       const { COMMENTS: comments } = await import("../../../proto/gen/comments.ts");
-      return c.json(openApiDocument({ version, operations: ROUTES, services, comments }));
+      return c.json(openApiDocument({ version, operations: ALL_ROUTES, services, comments }));
     },
   },
 };
 
+const ALL_ROUTES = [...Object.entries(ROUTES), ...V1_ROUTES];
+/** The methods that each path accepts. */
+const METHODS = new Map([["/login", ["POST"]], ["/logout", ["POST"]]]);
+for (const [path, { methods }] of ALL_ROUTES) METHODS.getOrInsert(path, []).push(...methods);
+
 /** Access rules of all paths of the HTTP port. */
 export const HTTP_ACCESS: Readonly<Record<string, AccessRule>> = {
-  ...Object.fromEntries(Object.entries(ROUTES).map(([path, { access }]) => [path, access])),
+  ...Object.fromEntries(ALL_ROUTES.map(([path, { access }]) => [path, access])),
   ...DASHBOARD_ACCESS,
 };
 
@@ -273,7 +224,7 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
     options.count(c.res.status);
   });
   app.use(async (c, next) => {
-    const { path } = c.req;
+    const path = v1Pattern(c.req.path);
     const { host } = c.env;
     const rule = HTTP_ACCESS[path] as AccessRule | undefined;
     const auth = dashboardHeaders(c, logins);
@@ -296,14 +247,14 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
     c.set("client", principal);
     c.set("scope", tokenScope(principal, view, rule));
     if (path === "/login") c.set("token", loginToken(auth, guard));
-    const allowed = ["/login", "/logout"].includes(path) ? ["POST"] : ROUTES[path]?.methods;
+    const allowed = METHODS.get(path);
     const method = c.req.method === "HEAD" ? "GET" : c.req.method;
     if (allowed !== undefined && !allowed.includes(method)) {
-      const error = `Cannot handle ${c.req.method} ${c.req.path}: use ${allowed.join(" or ")}`;
+      const error = `Cannot handle ${c.req.method} ${path}: use ${allowed.join(" or ")}`;
       return c.json({ error }, 405, { allow: allowed.join(", ") });
     }
     using held = new DisposableStack();
-    const call = held.use(holdCall(auth, guard, principal));
+    const call = held.use(holdCall(auth, guard, principal, rule));
     c.set("held", held);
     c.set("ended", call?.ended);
     c.set("signal", call === undefined ? c.env.signal : AbortSignal.any([c.env.signal, call.ended]));
@@ -314,8 +265,8 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
     await next().finally(() => clearTimeout(timer));
     record(c.res.ok ? "ok" : String(c.res.status));
   });
-  for (const [path, { methods, handle }] of Object.entries(ROUTES)) {
-    app.on([...methods], path, (c) => handle(c, options));
+  for (const [path, { methods, handle }] of ALL_ROUTES) {
+    app.on([...methods], path.replace("{id}", ":id"), (c) => handle(c, options));
   }
   app.route("/", dashboardRoutes(logins));
   app.notFound((c) => c.json({ error: `Cannot find ${c.req.path}: see /openapi.json` }, 404));
@@ -379,31 +330,7 @@ async function readSpawn(c: AppContext): Promise<VmSpawnRequest> {
   if (!/^application\/json(;|$)/i.test(c.req.header("content-type") ?? "")) {
     throw new HttpError(415, "Cannot read the request body: send content-type application/json");
   }
-  const body = await readBody(c.req.raw);
-  if (c.get("ended")?.aborted) throw new HttpError(401, ACCESS_LOST);
-  try {
-    return requestFromJson(VmSpawnRequestSchema, parseStrictJson(body));
-  } catch (error) {
-    throw new HttpError(400, `Cannot read the request body: ${reasonOf(error)}`);
-  }
-}
-
-async function readBody(request: Request): Promise<Uint8Array> {
-  const tooLarge = () => new HttpError(413, `Cannot read the request body: at most ${MAX_BODY_BYTES} bytes`);
-  if (Number(request.headers.get("content-length") ?? 0) > MAX_BODY_BYTES) throw tooLarge();
-  const chunks: Uint8Array[] = [];
-  let length = 0;
-  try {
-    for await (const chunk of request.body ?? []) {
-      length += chunk.length;
-      if (length > MAX_BODY_BYTES) throw tooLarge();
-      chunks.push(chunk);
-    }
-  } catch (error) {
-    if (error instanceof HttpError) throw error;
-    throw new HttpError(400, "Cannot read the request body: the client disconnected");
-  }
-  return Buffer.concat(chunks);
+  return await readRequest(c, VmSpawnRequestSchema);
 }
 
 function readTail(text: string | undefined): number | undefined {

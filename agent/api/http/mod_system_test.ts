@@ -10,7 +10,8 @@ import { writeAll } from "../../../runtime/lib/streams.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { writeCertificate } from "../../proxy/testing/certificate.ts";
 import { UnreadClient } from "../testing/unread.ts";
-import { httpApp, type HttpAppOptions, MAX_BODY_BYTES } from "./mod.ts";
+import { httpApp, type HttpAppOptions } from "./mod.ts";
+import { MAX_BODY_BYTES } from "./route.ts";
 import { localToken } from "../guard.ts";
 import { listenHttp } from "./server.ts";
 import { NO_AUDIT } from "../testing/no_audit.ts";
@@ -28,6 +29,8 @@ Deno.test("an oversized body is refused, a truncated one is the client's error",
     api: {} as never,
     guard: { hosts: new Set() },
     files: {} as never,
+    sandboxes: {} as never,
+    outputs: {} as never,
     audit: NO_AUDIT,
     view: {} as never,
     log: silentLog,
@@ -104,6 +107,8 @@ Deno.test("only authorized calls protect a connection from eviction", async () =
         api: { logs: async () => (await wait(), { $typeName: "l", logs: "text" }) } as never,
         guard: { hosts: new Set(), principalOf: token === undefined ? undefined : localToken(token) },
         files: {} as never,
+        sandboxes: {} as never,
+        outputs: {} as never,
         audit: NO_AUDIT,
         view: {} as never,
         log: silentLog,
@@ -154,6 +159,8 @@ async function get(path: string, list = create(NodesStateResponseSchema)) {
     api: { list: () => list } as never,
     guard: { hosts: new Set() },
     files: {} as never,
+    sandboxes: {} as never,
+    outputs: {} as never,
     audit: NO_AUDIT,
     view: {} as never,
     log: silentLog,

@@ -29,15 +29,24 @@ export interface Operation {
   /** Message in the JSON body of the request. */
   request?: { schema: DescMessage; example: JsonObject };
   /**
-   * Type of the response. A protobuf message or a "string" is sent in the field `response` of a JSON object.
+   * Type of the response. A protobuf message or a "string" is sent in the field `response` of a JSON object,
+   * and a `bare` message is the whole body. "none" means status 204.
    * "file" means raw bytes, which GET returns and PUT replaces. The other values are the media type of the
    * body.
    */
-  response: DescMessage | "string" | "file" | "text/plain" | "application/json";
+  response:
+    | DescMessage
+    | { bare: DescMessage; status: number }
+    | "none"
+    | "string"
+    | "file"
+    | "text/plain"
+    | "application/json";
 }
 
-/** A parameter in the query string. */
+/** A parameter in the query string, or in the path. */
 export interface QueryParameter {
+  in?: "path";
   name: string;
   description: string;
   required: boolean;
@@ -58,7 +67,7 @@ type Schema = Record<string, unknown>;
 export function openApiDocument(
   { version, operations, services, comments }: {
     version: string;
-    operations: Readonly<Record<string, Operation>>;
+    operations: readonly (readonly [path: string, Operation])[];
     services: readonly DescService[];
     comments: Comments;
   },
@@ -76,8 +85,8 @@ export function openApiDocument(
       paths[`/${method.parent.typeName}/${method.name}`] = described;
     }
   }
-  for (const [path, operation] of Object.entries(operations)) {
-    paths[path] = httpPath(operation, { path, schemas: plain });
+  for (const [path, operation] of operations) {
+    paths[path] = { ...paths[path], ...httpPath(operation, { path, schemas: plain }) };
   }
   return {
     openapi: "3.1.0",
@@ -106,14 +115,23 @@ function httpPath(
     ? { "application/octet-stream": { schema: { type: "string", format: "binary" }, example: "Hello\n" } }
     : response === "text/plain" || response === "application/json"
     ? { [response]: {} }
+    : response === "none"
+    ? undefined
+    : response !== "string" && "bare" in response
+    ? json(schemas.of(response.bare))
     : json(object({ response: response === "string" ? STRING : schemas.of(response) }));
+  const status = response === "none"
+    ? 204
+    : typeof response === "object" && "bare" in response
+    ? response.status
+    : 200;
   const operation = {
     tags: [group],
     summary,
     security: access.role === "none" ? [] : undefined,
-    parameters: query.map((parameter) => ({ ...parameter, in: "query" })),
+    parameters: query.map((parameter) => ({ in: "query", ...parameter })),
     requestBody: request && { required: true, content: json(schemas.of(request.schema), request.example) },
-    responses: responses(content, object({ error: STRING })),
+    responses: responses(content, { error: object({ error: STRING }), status }),
   };
   const named = (method: string) => ({ operationId: method + path.replace(/\W/g, "_"), ...operation });
   if (response !== "file") {
@@ -150,16 +168,16 @@ function connectPath(
       description: comments[`${parent.typeName}.${name}`],
       requestBody: { required: true, content: json(schemas.of(input), example) },
       responses: {
-        ...responses(content, object({ code: STRING, message: STRING })),
+        ...responses(content, { error: object({ code: STRING, message: STRING }) }),
         ...isRollout(method) && { [ROLLOUT_FAILED]: failed },
       },
     },
   };
 }
 
-function responses(content: object, error: Schema) {
+function responses(content: object | undefined, { error, status = 200 }: { error: Schema; status?: number }) {
   return {
-    "200": { description: "OK", content },
+    [status]: { description: "OK", content },
     default: { description: "Rejected or failed", content: json(error) },
   };
 }

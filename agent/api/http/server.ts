@@ -6,7 +6,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { plainAddress } from "../../../runtime/lib/hosts.ts";
 import { type ApiListener, type ApiListenerOptions, listenApi } from "../listener.ts";
 import { CallSockets, type DashboardCalls, METHOD_PATH } from "./call_sockets.ts";
-import type { Bindings } from "./mod.ts";
+import type { Bindings } from "./route.ts";
 
 export interface HttpListenerOptions extends Omit<ApiListenerOptions, "handler" | "http2" | "upgrades"> {
   /** Handles API calls of the dashboard. Their paths are the same as on the API port. */
@@ -23,10 +23,12 @@ type App = Pick<Hono<{ Bindings: Bindings }>, "fetch">;
 export async function listenHttp(app: App, options: HttpListenerOptions): Promise<ApiListener> {
   const acceptedOf = new WeakMap<object, (name: string) => void>();
   const answer = getRequestListener(
-    (request, { incoming }) => {
+    (request, { incoming, outgoing }) => {
       const host = plainAddress((incoming as IncomingMessage).socket.remoteAddress ?? "");
       const accepted = acceptedOf.get(incoming) ?? (() => {});
-      const response = app.fetch(request, { host, signal: request.signal, accepted });
+      const body = { [Symbol.asyncIterator]: () => incoming.iterator({ destroyOnReturn: false }) };
+      const cut = () => void outgoing.destroy();
+      const response = app.fetch(request, { host, signal: request.signal, accepted, body, cut });
       return request.method === "PUT" ? lingering(response, incoming as IncomingMessage) : response;
     },
     { errorHandler: refuse, hostname: HOST_OF_HTTP_1_0, overrideGlobalObjects: false },

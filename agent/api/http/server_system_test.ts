@@ -4,7 +4,7 @@ import { Hono } from "hono";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { writeCertificate } from "../../proxy/testing/certificate.ts";
 import { IDLE_TIMEOUT_MS, MAX_CONNECTIONS } from "../listener.ts";
-import type { Bindings } from "./mod.ts";
+import type { Bindings } from "./route.ts";
 import { listenHttp } from "./server.ts";
 import { exchange } from "./testing.ts";
 import { assertSettles } from "../../../tests/support/deadline.ts";

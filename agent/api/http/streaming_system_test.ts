@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { Hono } from "hono";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { writeCertificate } from "../../proxy/testing/certificate.ts";
-import type { Bindings } from "./mod.ts";
+import type { Bindings } from "./route.ts";
 import { listenHttp } from "./server.ts";
 
 /** Size of a response that exceeds the buffers of two sockets and a pipe, bytes. */

@@ -16,7 +16,7 @@ export interface PeerLimits {
   /** Maximum number of authenticated connections from all nodes; further ones are refused. */
   connections: number;
   /**
-   * Maximum number of authenticated connections per node; at the limit the oldest is evicted. A node uses only one connection, but
+   * Maximum number of authenticated connections per node; at the limit the oldest is evicted. A node uses at most two, but
    * stale ones may remain after a network failure.
    */
   connectionsPerPeer: number;

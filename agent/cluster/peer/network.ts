@@ -32,7 +32,7 @@ export class PeerNetwork implements AsyncDisposable {
   readonly instances: Instances;
   readonly #port: PeerPort;
   readonly #keys: PeerKeys;
-  readonly #clients: PeerClients;
+  readonly #clients: Record<"cluster" | "tenants", PeerClients>;
   readonly #admission: Admission | undefined;
   readonly #log: Log;
   readonly #observe: Observe | undefined;
@@ -68,7 +68,8 @@ export class PeerNetwork implements AsyncDisposable {
       nowMs: () => performance.now(),
     });
     const interceptors = [this.instances.identify];
-    this.#clients = new PeerClients({ nodeId, keys, identity, resolve, interceptors, observe });
+    const open = () => new PeerClients({ nodeId, keys, identity, resolve, interceptors, observe });
+    this.#clients = { cluster: open(), tenants: open() };
     this.streams = new ByteStreams({ certificate, resolve });
   }
 
@@ -118,7 +119,7 @@ export class PeerNetwork implements AsyncDisposable {
 
   /** Number of connections to other nodes. */
   get outgoing(): number {
-    return this.#clients.connections;
+    return this.#clients.cluster.connections + this.#clients.tenants.connections;
   }
 
   /** Number of incoming connections that are neither authenticated nor identified as gossip yet. */
@@ -145,7 +146,12 @@ export class PeerNetwork implements AsyncDisposable {
 
   /** Returns a client for another node's service. */
   client<S extends DescService>(service: S, nodeId: string): Client<S> {
-    return this.#clients.client(service, nodeId);
+    return this.#clients.cluster.client(service, nodeId);
+  }
+
+  /** Returns a client with a second connection, for tenants' long calls, which must not delay those of the cluster. */
+  tenantClient<S extends DescService>(service: S, nodeId: string): Client<S> {
+    return this.#clients.tenants.client(service, nodeId);
   }
 
   /**
@@ -166,7 +172,7 @@ export class PeerNetwork implements AsyncDisposable {
    * incoming connections from revoked nodes.
    */
   changed(): void {
-    this.#clients.refresh();
+    for (const clients of Object.values(this.#clients)) clients.refresh();
     this.instances.prune();
     this.#server?.closeFormerMembers();
   }
@@ -176,12 +182,12 @@ export class PeerNetwork implements AsyncDisposable {
    * given reason, and later calls reconnect.
    */
   reconnect(reason: string): void {
-    this.#clients.reset(reason);
+    for (const clients of Object.values(this.#clients)) clients.reset(reason);
   }
 
   /** Closes the clients and the server for calls between nodes. Gossip continues. */
   async closeCalls(): Promise<void> {
-    await this.#clients[Symbol.asyncDispose]();
+    for (const clients of Object.values(this.#clients)) await clients[Symbol.asyncDispose]();
     await this.#server?.[Symbol.asyncDispose]();
   }
 

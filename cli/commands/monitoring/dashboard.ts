@@ -12,7 +12,7 @@ import {
   loginToken,
 } from "../../../agent/api/http/dashboard.ts";
 import { BrowserSessions, LoginCodes, SessionList } from "../../../agent/api/http/logins.ts";
-import type { Bindings } from "../../../agent/api/http/mod.ts";
+import type { Bindings } from "../../../agent/api/http/route.ts";
 import { listenHttp } from "../../../agent/api/http/server.ts";
 import { OpenCalls } from "../../../agent/api/open_calls.ts";
 import { LOCAL, type Principal } from "../../../agent/rpc/principal.ts";

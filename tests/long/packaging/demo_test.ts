@@ -116,6 +116,7 @@ Deno.test("make demo, the command line on it, and demo-stop", async (t) => {
       const { code, out, err } = await demo.make("demo");
       assert.equal(code, 0, out + err);
       assert.equal(out.match(/^Hello from a container that Hypercore runs/gm)?.length, 6, out);
+      assert.match(out, /^Hello from a sandbox\.$/m);
       assert.match(out, /it runs elsewhere, under the same id and URL/);
       assert.match(out, /the entry is still there:\nWritten at /);
       const quoted = codeBlocks("README.md").find(({ language }) => language === "text")!.text;

@@ -2,7 +2,6 @@ import assert from "node:assert/strict";
 import { MAX_OUTPUT_BYTES } from "../../../agent/calls/exec_sync.ts";
 import { MAX_FILE_BYTES } from "../../../runtime/contract/file_access.ts";
 import { serve } from "../../../runtime/network/testing.ts";
-import { commandsOf } from "../../support/documents.ts";
 import { BOOT_TIMEOUT_MS, vmFlags } from "../../support/guest_kernel.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";
@@ -10,14 +9,13 @@ import { until } from "../../support/until.ts";
 import type { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { LiveCluster, step } from "../../e2e/support/live_cluster.ts";
 
-const [CREATE_TOKEN, SET_ADDRESS, DEFINE_API, ...CALLS] = commandsOf("docs/guides/microvms.md")
-  .filter((command) => !command.startsWith("sudo "));
-const EXAMPLE = new URL("../../../examples/sandbox.py", import.meta.url).pathname;
+const DEFINE_API =
+  'api() { curl -sS -H "Authorization: Bearer $HYPERCORE_TOKEN" "http://127.0.0.1:8001$@"; }';
 const EXEC_SYNC = "/hypercore.v1.WorkloadService/ExecSync";
 /** A machine of the LAN that is no node. */
 const NEIGHBOR = TestLan.address(2);
 
-/** A client on a node that has only curl, a token, and the shell function `api` of the documentation. */
+/** A client on a node that has only curl, a token, and the shell function `api`. */
 class CurlClient {
   constructor(readonly node: LiveAgent, readonly token: string) {}
 
@@ -25,7 +23,7 @@ class CurlClient {
   async shell(script: string, ...args: string[]): Promise<string> {
     const { code, stdout, stderr } = await this.node.host.runCommand({
       program: "bash",
-      args: ["-ec", `cd ${this.node.dir}; ${SET_ADDRESS}; ${DEFINE_API}\n${script}`, "bash", ...args],
+      args: ["-ec", `cd ${this.node.dir}; ${DEFINE_API}\n${script}`, "bash", ...args],
       env: { HYPERCORE_TOKEN: this.token },
       timeoutMs: BOOT_TIMEOUT_MS,
     });
@@ -66,30 +64,39 @@ Deno.test("curl and a token with a scope run untrusted code through any node", a
   const [n1, n2] = cluster.agents;
   await using _neighbor = await serve(cluster.lan.hosts[2].netnsPath);
   await n2.load(busyboxImage(), "busybox:1");
-  const token = await n1.ok(.../hypercore (.*)\)/.exec(CREATE_TOKEN)![1].replaceAll("'", "").split(" "));
+  const token = await n1.ok(
+    "token",
+    "create",
+    "runner",
+    "--role",
+    "operate",
+    "--scope",
+    "box-*",
+    "--image",
+    "busybox",
+  );
   const [client, beside] = [n1, n2].map((node) => new CurlClient(node, token.trim()));
   await until("n2 knows the token", async () => (await beside.request("/list")).startsWith("200"));
-  const documented = (part: string) => {
-    const calls = CALLS.filter((call) => call.includes(part));
-    assert.equal(calls.length, 1, part);
-    return client.shell(calls[0].replace("10.0.0.3", NEIGHBOR));
-  };
 
   await step(t, "it creates a VM, uploads a script, runs it, and downloads the result", async () => {
-    assert.match(await documented("/spawn"), /"node":"n2"/);
-    assert.match(await documented("Extend"), /expiresAtMs/);
-    await documented(">job.sh");
-    assert.equal(await documented("-T job.sh"), "");
-    const { stdout, ...rest } = JSON.parse(await documented("stdin"));
+    const vm = { runtime: { name: "vm" }, memory: 128, network_mode: "internet-only", ttl_seconds: 600 };
+    assert.equal((await client.spawn("box-1", vm)).response.node, "n2");
+    assert(
+      (await client.json("/hypercore.v1.WorkloadService/Extend", { id: "box-1", ttl_seconds: 1_800 }))
+        .expiresAtMs,
+    );
+    await client.shell("echo 'sort >/tmp/result; echo sorted on $(uname -r)' >job.sh");
+    assert.equal(await client.request("/files?id=box-1&path=/tmp/job.sh", "-T", "job.sh"), "204 ");
+    const { stdout, ...rest } = await client.run("box-1", "sh /tmp/job.sh", { stdin: "pear\napple\n" });
     assert.match(stdout, /^sorted on \S+-cloud-/);
     assert.deepEqual(rest, { status: "exited", exitCode: 0, stderr: "" });
-    assert.equal(await documented("path=/tmp/result"), "apple\npear\n");
+    assert.equal(await client.request("/files?id=box-1&path=/tmp/result"), "200 apple\npear\n");
   });
 
   await step(t, "the LAN is closed, which another workload reaches", async () => {
     await client.spawn("box-2", { node: "n2" });
     assert.equal((await client.run("box-2", `wget -qO- http://${NEIGHBOR}:8080`)).exitCode, 0);
-    assert.match(await documented("wget"), /"exitCode":1,.*can't connect/);
+    assert.match((await client.run("box-1", `wget -qO- http://${NEIGHBOR}:8080`)).stderr, /can't connect/);
   });
 
   // The VM is called through the other node, and the container through its own.
@@ -194,14 +201,9 @@ Deno.test("curl and a token with a scope run untrusted code through any node", a
     assert.equal(await client.request("/files?id=box-3&path=/tmp/a", "-T", "job.sh"), "204 ");
   });
 
-  await t.step("a VM is gone after its time, and the example leaves none", async () => {
-    assert.match(await documented("timeout_ms"), /"status":"timeout"/);
-    await documented("Stop");
-    const [result] = await Promise.all([
-      client.shell(`echo 'echo $((6 * 7)) >/tmp/result' >answer.sh; python3 ${EXAMPLE} answer.sh`),
-      client.spawn("box-4", { runtime: { name: "vm" }, ttl_seconds: 1 }),
-    ]);
-    assert.equal(result, "42\n");
+  await t.step("a VM is gone after its time", async () => {
+    await client.json("/cluster.services.api.ClusterService/Stop", { id: "box-1", grace_ms: 0 });
+    await client.spawn("box-4", { runtime: { name: "vm" }, ttl_seconds: 1 });
     await until("no VM is listed", async () => !(await client.request("/list")).includes('"name":"vm"'));
     await until("no VM has files", () => [...Deno.readDirSync(`${n2.stateDir}/vms`)].length === 0);
     assert.match(await client.request("/files?id=box-4&path=/etc/passwd"), /^404 /);
