@@ -10,6 +10,7 @@ import { eventName } from "../../spec/replica_name.ts";
 import { claimedBytes } from "../../spec/resources.ts";
 import type { WorkloadSpec } from "../../spec/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
+import { isUnclaimed } from "../../workloads/unclaimed_members.ts";
 import type { Workload, WorkloadEvent } from "../../workloads/workload.ts";
 import { nextBody, type ProofKind, type ProofTail, type RunInfo, runtimeOf } from "./body.ts";
 import { hashOf, type ProofEntry, signBody } from "./entry.ts";
@@ -90,6 +91,15 @@ interface ProofEvent {
   isSuspended?: boolean;
   /** Whether the proof is an additional one of a young run. It is not published by itself. */
   isSample?: boolean;
+  /** The proof's measurement, if it could not wait for the proof's turn. */
+  early?: Promise<Measurement>;
+}
+
+/** A workload's resource use, with the monotonic and the wall-clock time of the reading. */
+interface Measurement {
+  measured: ContainerMetrics | undefined;
+  measuredMs: number;
+  atMs: number;
 }
 
 /**
@@ -237,6 +247,13 @@ export class ProofRecorder implements AsyncDisposable {
         if (workload === undefined) return;
         void this.#note({ id, kind: "start", workload, run: this.#runOf(workload) });
         return this.#sample(workload, { ageMs: 0 });
+      case "claimed": {
+        if (workload === undefined) return;
+        // The bill begins with this proof, so the client's first command must not get ahead of the measurement.
+        const run = this.#runOf(workload);
+        void this.#note({ id, kind: "start", workload, run, early: this.#measure(run, "start") });
+        return this.#sample(workload, { ageMs: 0 });
+      }
       case "exited":
       case "sleeping": {
         if (workload === undefined) return;
@@ -286,10 +303,11 @@ export class ProofRecorder implements AsyncDisposable {
 
   /**
    * Queues a proof (a signed report of a workload's resource use), which is written once `after` resolves.
-   * Never rejects.
+   * A member of a pool gets none before its claim. Never rejects.
    */
   async #note(proofEvent: ProofEvent, after?: Promise<void>): Promise<void> {
-    const { id, kind } = proofEvent;
+    const { id, kind, workload } = proofEvent;
+    if (workload !== undefined && isUnclaimed(workload)) return;
     const tracked = this.#tracked.getOrInsert(id, {});
     try {
       await this.#queue.run(id, async () => {
@@ -308,7 +326,7 @@ export class ProofRecorder implements AsyncDisposable {
 
   async #prove(tracked: Tracked, proofEvent: ProofEvent): Promise<void> {
     const { id, workload, endedAtMs, exitCode } = proofEvent;
-    const { engine, identity, logs, log, monotonicMs, nowMs, observe } = this.#options;
+    const { identity, logs, monotonicMs, nowMs, observe } = this.#options;
     const beganMs = monotonicMs();
     tracked.log ??= await logs.open(id);
     const { tail } = tracked.log;
@@ -317,20 +335,11 @@ export class ProofRecorder implements AsyncDisposable {
     const run = proofEvent.run ?? tracked.run ?? (tail && runOf(tail));
     if (run === undefined) return; // The workload never ran, so there is nothing to record.
     tracked.run = run;
-    const running = (kind === "interval" || kind === "start") &&
-      { pid: run.pid, runtime: runtimeOf(run.hypervisorType) };
-    const options = { signal: this.#closing.signal, ...running };
-    const measured = kind === "gone"
-      ? undefined
-      : await engine.metrics(id, options).catch((error): ContainerMetrics | undefined => {
-        log.debug("cannot measure the resource use of a workload", { id, kind, error: reasonOf(error) });
-        return undefined;
-      });
+    const { measured, measuredMs, atMs } = await (proofEvent.early ?? this.#measure(run, kind));
     // The values of a suspended virtual machine are final until it resumes, so its sleep is not counted as usage.
     const metrics = measured && proofEvent.isSuspended ? { ...measured, isLast: true } : measured;
-    const measuredMs = monotonicMs();
     const sinceLastMs = tracked.lastMs === undefined ? undefined : measuredMs - tracked.lastMs;
-    const body = nextBody(run, { kind, nowMs: nowMs(), sinceLastMs, endedAtMs, exitCode, metrics }, tail);
+    const body = nextBody(run, { kind, nowMs: atMs, sinceLastMs, endedAtMs, exitCode, metrics }, tail);
     const spec = tail === undefined && { spec: workload && specObject(workload.spec) };
     const entry: ProofEntry = { ...signBody(body, identity), ...spec };
     await tracked.log.append(entry, { identity, nowMs: nowMs() });
@@ -341,6 +350,19 @@ export class ProofRecorder implements AsyncDisposable {
       if (!proofEvent.isSample) this.#notify();
     }
     observe?.({ kind: "generated", durationMs: monotonicMs() - beganMs });
+  }
+
+  async #measure({ workload: id, pid, hypervisorType }: RunInfo, kind: ProofKind): Promise<Measurement> {
+    const { engine, log, monotonicMs, nowMs } = this.#options;
+    const running = (kind === "interval" || kind === "start") && { pid, runtime: runtimeOf(hypervisorType) };
+    const options = { signal: this.#closing.signal, ...running };
+    const measured = kind === "gone"
+      ? undefined
+      : await engine.metrics(id, options).catch((error): ContainerMetrics | undefined => {
+        log.debug("cannot measure the resource use of a workload", { id, kind, error: reasonOf(error) });
+        return undefined;
+      });
+    return { measured, measuredMs: monotonicMs(), atMs: nowMs() };
   }
 
   #notify(): void {

@@ -172,13 +172,20 @@ export class Meter {
     this.#starts.set(id, this.#options.owners.ownedSinceMs(name));
   }
 
-  /** Counts the traffic since the previous call. The links of one workload must be in the order of their use. */
-  async countTraffic(links: readonly LinkTraffic[]): Promise<void> {
+  /**
+   * Counts the traffic since the previous call, except that of the `unclaimed` members of pools. The links of one
+   * workload must be in the order of their use.
+   */
+  async countTraffic(
+    links: readonly LinkTraffic[],
+    unclaimed: ReadonlySet<string> = new Set(),
+  ): Promise<void> {
     using _permit = await this.#lock.acquire();
     const fromMs = await this.#now();
     const counters: Progress["traffic"] = {};
     for (const traffic of links) {
-      const run = await this.#runOf(traffic.id, fromMs);
+      if (unclaimed.has(traffic.id)) counters[traffic.id] = traffic;
+      const run = unclaimed.has(traffic.id) ? undefined : await this.#runOf(traffic.id, fromMs);
       if (run === undefined) continue;
       const known: Partial<LinkTraffic> | undefined = counters[traffic.id] ??
         this.#progress.traffic[traffic.id];
@@ -262,13 +269,14 @@ export class Meter {
     let ownedSinceMs = cursor?.ownedSinceMs ??
       (nameOf(id) ? owners.ownedSinceMs(name) : this.#starts.get(id));
     let previous = placedReading(cursor);
+    const { seq: unbilledSeq = 0, wall_ms: waitedMs = 0 } = read.unbilled ?? {};
     for (const proof of read.readings) {
       // Whatever its clock has shown, the proof was written, and a new log's run began, since the previous count.
-      const earliestMs = (progress.countedMs ?? 0) + (cursor === undefined ? proof.wall_ms : 0);
+      const earliestMs = (progress.countedMs ?? 0) + (cursor === undefined ? proof.wall_ms - waitedMs : 0);
       const next = { ...proof, at_ms: Math.min(Math.max(proof.at_ms, earliestMs), untilMs) };
       ownedSinceMs ??= owners.ownedSinceMs(name, startOfRun(next));
       if (cursor?.reading !== undefined || next.at_ms >= progress.floorMs) {
-        this.#change().addProof({ name, ownedSinceMs }, { previous, next });
+        if (next.seq > unbilledSeq) this.#change().addProof({ name, ownedSinceMs }, { previous, next });
       } else if (next.at_ms < progress.firstMs) progress.wasUpgraded = true;
       previous = next;
     }

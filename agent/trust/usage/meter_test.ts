@@ -59,7 +59,7 @@ class Bench implements Disposable {
     name: string,
     { startedMs = DAY, ...fields }: Partial<ProofBody> & { startedMs?: number } = {},
   ) {
-    const proofs = await this.logs.open(name.replace("/", "-"));
+    const proofs = await this.logs.open(name.replace("/", "-").replace(/.*--/, ""));
     const wall_ms = this.nowMs - startedMs;
     const body = firstBody(this.identity.nodeId, {
       kind: "interval",
@@ -249,6 +249,24 @@ Deno.test("the traffic of a removed job counts for its name, and survives a cras
   await bench.meter.countTraffic([linkOf("shop-job", "a", GIB), linkOf("starting", "b", 10)]);
   await bench.start();
   assert.deepEqual((await bench.totals()).map((each) => [each.name, each.externalOutBytes]), [["shop", GIB]]);
+});
+
+Deno.test("sandboxes count for their pool, without what they used before their claim", async () => {
+  using bench = await new Bench().start();
+  const [first, second] = ["box--0123456789ab", "box--ba9876543210"];
+  bench.nowMs += 3 * HOUR_MS;
+  await bench.meter.countTraffic([linkOf("0123456789ab", "a", 1_000)], new Set(["0123456789ab"]));
+  await bench.prove(first);
+  await bench.meter.save();
+  await bench.prove(second, { measured: "none", cpu_us: 0 });
+  await bench.prove(second);
+  bench.nowMs += 10_000;
+  for (const name of [first, second]) await bench.prove(name);
+  await bench.meter.countTraffic([linkOf("0123456789ab", "a", 1_100)]);
+  const figures = (await bench.totals()).map((
+    each,
+  ) => [each.name, each.runningSeconds, each.cpuSeconds, each.networkInBytes]);
+  assert.deepEqual(figures, [["box", 20, 10, 100]]);
 });
 
 Deno.test("limits count while a workload runs, and its files while they are measured", async () => {

@@ -21,6 +21,7 @@ import { type ClientApi, clientApi, type PeerApi, peerApi } from "../../rpc/acce
 import type { Feature } from "../../rpc/mod.ts";
 import { scopeOf, slotHolder } from "../../rpc/principal.ts";
 import { all, rules } from "../../rpc/scope.ts";
+import { poolOfMember } from "../../spec/pool_members.ts";
 import type { NodeContext } from "../../subsystem.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { ProofLogs, PROOFS_DIR } from "../proof/log.ts";
@@ -133,10 +134,10 @@ export class NodeUsage implements Feature {
       repeat(async () => {
         const { meter, names } = await this.#local.get();
         presentNames(sources).then((present) => names.add(present)).catch(onError);
-        for await (const { id, type } of sources.manager.watch(signal)) {
+        for await (const { id, type, name: own = "" } of sources.manager.watch(signal)) {
           const name = nameOfWorkload(sources, id);
           if (name === undefined) continue;
-          if (type === "spawned") meter.noteSpawn(id, name);
+          if (type === (poolOfMember(own) ? "claimed" : "spawned")) meter.noteSpawn(id, name);
           names.add([name]).catch(onError);
         }
       }, options),

@@ -4,6 +4,7 @@ import { scopesOf } from "../../cluster/secrets/scope_records.ts";
 import { storedTokens } from "../../cluster/secrets/token_records.ts";
 import { scopeKey } from "../../spec/scope_names.ts";
 import { RETENTION_MS } from "./record.ts";
+import { poolOfMember } from "../../spec/pool_members.ts";
 
 /**
  * Key prefix of the records that bills need beside the signed sums. A name or a pattern follows in the record of a
@@ -100,8 +101,9 @@ export class NameOwners {
   }
 }
 
-/** Returns a name, and then the patterns that include it, the narrowest first. */
-export function patternsOf(name: string): string[] {
+/** Returns a name, or a sandbox's pool, and then the patterns that include it, the narrowest first. */
+export function patternsOf(given: string): string[] {
+  const name = poolOfMember(given) ?? given;
   return [name, ...[...name.matchAll(/-/g)].map(({ index }) => `${name.slice(0, index)}-*`).reverse()];
 }
 

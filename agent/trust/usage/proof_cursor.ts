@@ -1,5 +1,6 @@
 import { ignoreMissing } from "../../../runtime/lib/files.ts";
 import type { CanonicalValue } from "../../../runtime/lib/json.ts";
+import { poolOfMember } from "../../spec/pool_members.ts";
 import { peekLine, type ProofEntry } from "../proof/entry.ts";
 import { readLines } from "../proof/log.ts";
 import type { Reading } from "./ledger.ts";
@@ -22,24 +23,25 @@ export interface LogCursor {
 }
 
 /**
- * Returns the name for which a workload's usage is counted: its application, its schedule, its own name, or its
- * id. `spec` is the request as a proof log stores it.
+ * Returns the name for which a workload's usage is counted: its application, its schedule, its pool, its own name,
+ * or its id. `spec` is the request as a proof log stores it.
  */
 export function usageName(id: string, spec: Readonly<Record<string, CanonicalValue>> = {}): string {
   const name = typeof spec.name === "string" ? spec.name : "";
   // The name of a scheduled run is that of its schedule, followed by the time.
   if (typeof spec.schedule === "string") return name.replace(/-\d+$/, "") || spec.schedule;
-  return name.split("/")[0] || id;
+  return poolOfMember(name) ?? (name.split("/")[0] || id);
 }
 
 /**
  * Returns the proofs of a log that follow a cursor, and the next cursor. Returns undefined if the log does not
- * exist. Without `name`, the name is taken from the log's first proof.
+ * exist. Without `name`, the name is taken from the log's first proof. If the readings begin with a sandbox's first
+ * proof, `unbilled` is its first measured one, which has what the sandbox used before its claim.
  */
 export async function readNewProofs(
   path: string,
   { cursor, id, name }: { cursor: LogCursor | undefined; id: string; name: string | undefined },
-): Promise<{ readings: Reading[]; cursor: LogCursor } | undefined> {
+): Promise<{ readings: Reading[]; unbilled?: Reading; cursor: LogCursor } | undefined> {
   const bytes = (await Deno.stat(path).catch(ignoreMissing))?.size;
   if (bytes === undefined) return undefined;
   if (bytes === cursor?.bytes) return { readings: [], cursor };
@@ -50,7 +52,11 @@ export async function readNewProofs(
   if (proofs.every(isNew)) proofs = await readProofs(path, 0);
   const readings = proofs.filter(isNew).map(readingOf);
   const owner = last === undefined ? name ?? usageName(id, proofs[0]?.spec) : cursor!.name;
-  return { readings, cursor: { name: owner, bytes, reading: readings.at(-1) ?? last } };
+  const isNewSandbox = last === undefined && poolOfMember(String(proofs[0]?.spec?.name)) !== undefined;
+  const unbilled = isNewSandbox
+    ? readings.find(({ measured }) => measured !== "none") ?? readings[0]
+    : undefined;
+  return { readings, unbilled, cursor: { name: owner, bytes, reading: readings.at(-1) ?? last } };
 }
 
 /** Leaves out checkpoints, damaged lines and a line that begins before `fromByte`. */

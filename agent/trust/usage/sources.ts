@@ -8,6 +8,7 @@ import { volumeSizes } from "../../../runtime/volumes/file_tools.ts";
 import { ownerByName, setAsideFrom } from "../../../runtime/volumes/names.ts";
 import { workloadOfVolume } from "../../../runtime/volumes/generated_names.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
+import { isUnclaimed } from "../../workloads/unclaimed_members.ts";
 import type { ListedVolume } from "../../workloads/volume_provider.ts";
 import { specObject } from "../proof/recorder.ts";
 import type { Meter } from "./meter.ts";
@@ -28,8 +29,10 @@ export function nameOfWorkload({ manager }: Pick<UsageSources, "manager">, id: s
 
 /** Counts the workloads' files outside volumes, and their traffic. */
 export async function measureWorkloads(meter: Meter, { manager, engine }: UsageSources): Promise<void> {
-  await meter.countFiles(new Map(manager.list().map(({ id, fileBytes }) => [id, fileBytes])));
-  await meter.countTraffic(await engine.traffic());
+  const used = manager.list().filter((workload) => !isUnclaimed(workload));
+  await meter.countFiles(new Map(used.map(({ id, fileBytes }) => [id, fileBytes])));
+  const links = await engine.traffic();
+  await meter.countTraffic(links, new Set(manager.list().filter(isUnclaimed).map(({ id }) => id)));
 }
 
 /** Returns the names for which this node has a workload or a volume. */
