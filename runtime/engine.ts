@@ -199,7 +199,7 @@ export interface ContainerEngine extends AsyncDisposable {
    * Starts the helper of a container with {@linkcode ContainerSpec.hasHelper}, or resumes the one that an earlier agent has
    * started. It counts against no limit of exec processes, and outlives the engine. `signal` kills it.
    */
-  openHelper(id: string, signal: AbortSignal): Promise<ProcessSession>;
+  openHelper(id: string, signal: AbortSignal): Promise<HelperSession>;
   attach(id: string, options: AttachOptions): Promise<ProcessSession>;
   /**
    * Yields container events until `signal` aborts. The first event is `resync`: the consumer must reconcile with `list()`. `resync`
@@ -621,6 +621,14 @@ export interface ProcessSession extends AsyncDisposable {
   /** True if an earlier agent has started the process, and may have used its streams. */
   readonly isResumed?: boolean;
 }
+
+export interface HelperSession extends ProcessSession {
+  /** Opens two more pipes of the helper, by its own descriptors. Absent unless the helper runs on the node's kernel. */
+  openPipes?(fds: { input: number; output: number }): Promise<DirectPipes>;
+}
+
+/** Pipes to and from a process that do not pass through containerd. Disposal closes the agent's ends. */
+export type DirectPipes = Pick<ProcessSession, "output" | "write"> & Disposable;
 
 export interface GarbageReport {
   netns: number;

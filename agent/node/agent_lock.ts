@@ -26,6 +26,7 @@ const SWEPT_DIRECTORIES = {
     "backups",
     "containers",
     "ended-logs",
+    "helpers",
     "logs",
     "named-logs",
     "offsite",

@@ -4,7 +4,6 @@
  * The agent knows only the interface in `runtime/engine.ts`.
  */
 
-import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import type { Process } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
 import { taskEvents } from "../containerd/events.ts";
@@ -27,6 +26,7 @@ import type {
   Footprint,
   FoundLog,
   GarbageReport,
+  HelperSession,
   LogOptions,
   LogPart,
   MetricsOptions,
@@ -35,6 +35,9 @@ import type {
   RestartOptions,
 } from "../engine.ts";
 import { LOG_OWNER_LABEL, type LogOwner } from "../contract/logs.ts";
+import { DEFAULT_RUNTIME } from "../catalog/mod.ts";
+import { CRUN_RUNTIME } from "../catalog/plans.ts";
+import { openDirectPipes } from "../io/direct_pipes.ts";
 import { OpenFileCache } from "../kernel/open_file_cache.ts";
 import { freeKeptDisks, removeKeptDisks } from "./kept_disks.ts";
 import { ContainerFiles } from "./files/mod.ts";
@@ -443,23 +446,27 @@ export class ContainerdEngine implements ContainerEngine {
     yield* this.#context.io.logs(id, options);
   }
 
-  exec(id: string, options: ExecOptions): Promise<ProcessSession> {
-    return this.#exec(id, options.signal, () => options);
+  async exec(id: string, options: ExecOptions): Promise<ProcessSession> {
+    return await this.#context.io.exec(id, options, await this.#execTarget(id, options.signal));
   }
 
-  openHelper(id: string, signal: AbortSignal): Promise<ProcessSession> {
-    return this.#exec(id, signal, async (container) => {
-      const launch = await this.#context.helperCopies.launch(storedMounts(container));
-      if (launch === undefined) throw cannot(`exec in container "${id}"`, "precondition", "it has no helper");
-      return { ...launch, stdin: true, isHelper: true, signal };
-    });
+  async openHelper(id: string, signal: AbortSignal): Promise<HelperSession> {
+    const { helperCopies, io } = this.#context;
+    const target = await this.#execTarget(id, signal);
+    const launch = await helperCopies.launch(storedMounts(target.container));
+    if (launch === undefined) throw cannot(`exec in container "${id}"`, "precondition", "it has no helper");
+    const session: HelperSession = await io.exec(
+      id,
+      { ...launch, stdin: true, isHelper: true, signal },
+      target,
+    );
+    if ([DEFAULT_RUNTIME, CRUN_RUNTIME].includes(target.record.options.runtime.name)) {
+      session.openPipes = (fds) => openDirectPipes({ id, pid: session.pid }, fds);
+    }
+    return session;
   }
 
-  async #exec(
-    id: string,
-    signal: AbortSignal | undefined,
-    optionsFor: (container: Container) => ExecOptions | Promise<ExecOptions>,
-  ): Promise<ProcessSession> {
+  async #execTarget(id: string, signal: AbortSignal | undefined) {
     await this.#requireThawed("exec in", id, signal);
     const [{ container, record }, task] = await Promise.all([
       this.#find("exec in", id),
@@ -469,7 +476,7 @@ export class ContainerdEngine implements ContainerEngine {
       throw cannot(`exec in container "${id}"`, "precondition", "it is not running");
     }
     const relay = record.vm ? this.#context.vms.execRelay(id) : undefined;
-    return await this.#context.io.exec(id, await optionsFor(container), { relay, container });
+    return { relay, container, record };
   }
 
   async attach(id: string, options: AttachOptions): Promise<ProcessSession> {

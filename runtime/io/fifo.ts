@@ -22,11 +22,14 @@ const READ_BUFFER = new Uint8Array(CHUNK_BYTES);
  */
 export class FifoReader implements Disposable {
   readonly #fd: number;
+  readonly #collects: boolean;
   #socket: net.Socket | undefined;
   #isLarge = false;
   #closed = false;
 
-  constructor(path: string) {
+  /** Without `collects`, the reader never waits for more bulk data, which suits a writer of large chunks. */
+  constructor(path: string, { collects = true } = {}) {
+    this.#collects = collects;
     this.#fd = openFifo(path, "read");
   }
 
@@ -51,7 +54,8 @@ export class FifoReader implements Disposable {
         next = Promise.withResolvers();
         if (chunk.length >= BULK_BYTES) this.#enlarge();
         yield chunk;
-        if (chunk.length >= BULK_BYTES && chunk.length < CHUNK_BYTES / 2) await sleep(COLLECT_MS);
+        const isSmallBulk = chunk.length >= BULK_BYTES && chunk.length < CHUNK_BYTES / 2;
+        if (isSmallBulk && this.#collects) await sleep(COLLECT_MS);
         if (socket.destroyed) break;
       }
       if (socket.errored && !this.#closed) {

@@ -2,7 +2,8 @@
  * The calls that share the helper's streams, as both ends see them.
  *
  * The agent begins with the frame `hello`, which closes all earlier calls. The helper repeats that frame's payload
- * outside of any frame, so that the agent can skip older output, and then sends a `hello` with its version.
+ * outside of any frame, so that the agent can skip older output, and then sends a `hello` with its `version`.
+ * That `hello` also names two spare pipes, `input` and `output`. If the agent can open them, it greets again and stays there.
  *
  * A call begins with the agent's `open`, which has a {@linkcode Request}. Each end then sends any number of `message`
  * (JSON), `data` and `stderr`. The agent's `end` ends its input, and its `close` cancels the call. The helper's `end`

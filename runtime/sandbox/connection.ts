@@ -1,8 +1,9 @@
 import { Buffer } from "node:buffer";
 import { SpentBuffers } from "../deno/spent_buffers.ts";
-import type { ProcessSession } from "../engine.ts";
+import type { DirectPipes, HelperSession } from "../engine.ts";
 import { sleep } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { isObject } from "../lib/json.ts";
 import { excerpt } from "../lib/text.ts";
 import { TokenBuckets } from "../lib/token_buckets.ts";
 import { Call, decodeJson, HELPER_VERSION } from "./calls.ts";
@@ -21,29 +22,30 @@ export const MAX_ERROR_LENGTH = 300;
 
 /** The agent's connection to one running helper. The sandbox can write anything to it, so nothing that arrives is trusted. */
 export class Connection {
-  readonly #session: ProcessSession;
+  readonly #session: HelperSession;
+  /** If present, the calls use these pipes instead of the session's streams. */
+  #pipes: DirectPipes | undefined;
   readonly #calls = new Map<number, Call>();
-  readonly #greeted = Promise.withResolvers<void>();
+  readonly #rate = new TokenBuckets(FRAMES_PER_SECOND, FRAMES_PER_SECOND);
   readonly #spent = new SpentBuffers();
+  #hello: PromiseWithResolvers<Record<string, unknown>> | undefined;
   #lastCallId = 0;
   #writing: Promise<void> = Promise.resolve();
   #pendingFrames = 0;
   /** Why the connection has ended. */
   error: RuntimeError | undefined;
 
-  constructor(session: ProcessSession) {
+  constructor(session: HelperSession) {
     this.#session = session;
   }
 
   /** Greets the helper, and resolves once it has answered. */
-  start(): Promise<void> {
-    const nonce = crypto.getRandomValues(new Uint8Array(16));
-    if (this.#session.isResumed) void this.#writeBytes(new Uint8Array(PADDING_BYTES));
-    void this.#write({ kind: "hello", callId: 0, payload: nonce });
-    this.#read(nonce).catch((error) =>
-      this.kill(`has failed (${excerpt(reasonOf(error), MAX_ERROR_LENGTH)})`)
-    );
-    return this.#greeted.promise;
+  async start(): Promise<void> {
+    const { input, output } = await this.#greet();
+    if (typeof input !== "number" || typeof output !== "number") return;
+    // If the pipes cannot be opened, the session's streams are only slower.
+    this.#pipes = await this.#session.openPipes?.({ input, output }).catch(() => undefined);
+    if (this.#pipes !== undefined) await this.#greet();
   }
 
   /** Opens a call, which the caller must {@linkcode release}. */
@@ -70,7 +72,8 @@ export class Connection {
   /** Fails all calls, and leaves the helper running. */
   close(error: RuntimeError): void {
     this.error ??= error;
-    this.#greeted.reject(this.error);
+    this.#hello?.reject(this.error);
+    this.#pipes?.[Symbol.dispose]();
     for (const call of this.#calls.values()) call.close(this.error);
   }
 
@@ -81,14 +84,25 @@ export class Connection {
     void this.#session[Symbol.asyncDispose]();
   }
 
-  async #read(nonce: Uint8Array): Promise<void> {
+  /** Returns the fields of the helper's `hello`. */
+  #greet(): Promise<Record<string, unknown>> {
+    this.#hello = Promise.withResolvers();
+    if (this.error !== undefined) this.close(this.error);
+    const nonce = crypto.getRandomValues(new Uint8Array(16));
+    if (this.#session.isResumed) void this.#writeBytes(new Uint8Array(PADDING_BYTES));
+    void this.#write({ kind: "hello", callId: 0, payload: nonce });
+    this.#read(this.#pipes ?? this.#session, nonce)
+      .catch((error) => this.kill(`has failed (${excerpt(reasonOf(error), MAX_ERROR_LENGTH)})`));
+    return this.#hello.promise;
+  }
+
+  async #read(source: DirectPipes | HelperSession, nonce: Uint8Array): Promise<void> {
     const decoder = new FrameDecoder(MAX_DATA_BYTES);
-    const rate = new TokenBuckets(FRAMES_PER_SECOND, FRAMES_PER_SECOND);
     /** The last bytes of the output for earlier agents. Undefined once the nonce has arrived. */
     let skipped: Buffer | undefined = Buffer.alloc(0);
     let errors = "";
     let strayBytes = 0;
-    for await (let { stream, data } of this.#session.output) {
+    for await (let { stream, data } of source.output) {
       if (this.error !== undefined) return;
       this.#spent.add(data.length);
       strayBytes += data.length;
@@ -109,19 +123,23 @@ export class Connection {
       const charged = Math.max(0, strayBytes - MAX_DATA_BYTES);
       strayBytes -= charged;
       const nowMs = performance.now();
-      rate.charge("", { cost: Math.max(1, frames) + charged / STRAY_BYTES_PER_FRAME, nowMs });
-      const waitMs = rate.dueMs("", { cost: 0, nowMs }) - nowMs;
+      this.#rate.charge("", { cost: Math.max(1, frames) + charged / STRAY_BYTES_PER_FRAME, nowMs });
+      const waitMs = this.#rate.dueMs("", { cost: 0, nowMs }) - nowMs;
       if (waitMs > 0) await sleep(waitMs);
     }
-    this.close(helperError(`has exited${errors && ` (${excerpt(errors.trim(), MAX_ERROR_LENGTH)})`}`));
+    // The session's output ends when the helper exits, but also when the engine leaves it to the next agent.
+    if (source === this.#pipes) this.kill("has exited");
+    else this.close(helperError(`has exited${errors && ` (${excerpt(errors.trim(), MAX_ERROR_LENGTH)})`}`));
   }
 
   /** Returns whether an open call has taken the frame. Throws if the helper must not send it. */
   #receive(frame: Frame): boolean {
     if (frame.kind === "hello") {
-      const { version } = decodeJson(frame) as { version?: unknown };
-      if (typeof version !== "number" || version > HELPER_VERSION) throw new Error("its version is unknown");
-      this.#greeted.resolve();
+      const hello = decodeJson(frame);
+      if (!isObject(hello) || !(Number(hello.version) <= HELPER_VERSION)) {
+        throw new Error("its version is unknown");
+      }
+      this.#hello?.resolve(hello);
       return false;
     }
     const call = this.#calls.get(frame.callId);
@@ -140,7 +158,7 @@ export class Connection {
     if (this.error !== undefined) return Promise.resolve();
     this.#pendingFrames++;
     this.#spent.add(bytes.length);
-    return this.#writing = this.#writing.then(() => this.#session.write(bytes))
+    return this.#writing = this.#writing.then(() => (this.#pipes ?? this.#session).write(bytes))
       .catch((error) => this.kill(`cannot be reached (${reasonOf(error)})`))
       .finally(() => this.#pendingFrames--);
   }

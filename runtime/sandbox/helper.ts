@@ -1,4 +1,4 @@
-import type { ProcessSession, WindowSize } from "../engine.ts";
+import type { HelperSession, WindowSize } from "../engine.ts";
 import { AbortScope, sleep, untilAborted } from "../lib/async.ts";
 import { bareReason, cannot, RuntimeError } from "../lib/errors.ts";
 import { excerpt } from "../lib/text.ts";
@@ -35,14 +35,14 @@ export interface HelperFile extends Disposable {
  * delay any answer for ever, so each call needs a signal with a deadline. All errors are `RuntimeError`s.
  */
 export class Helper {
-  readonly #openSession: (signal: AbortSignal) => Promise<ProcessSession>;
+  readonly #openSession: (signal: AbortSignal) => Promise<HelperSession>;
   readonly #closing = new AbortController();
   #connection: Connection | undefined;
   #connecting: Promise<Connection> | undefined;
   #startedMs = -Infinity;
   #wideCalls = 0;
 
-  constructor(openSession: (signal: AbortSignal) => Promise<ProcessSession>) {
+  constructor(openSession: (signal: AbortSignal) => Promise<HelperSession>) {
     this.#openSession = openSession;
   }
 

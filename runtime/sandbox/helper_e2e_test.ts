@@ -1,11 +1,10 @@
 import assert from "node:assert/strict";
 import { testSpec } from "../container/testing.ts";
-import { HELPER_PATH } from "../contract/helper.ts";
+import { HELPER_MEMORY_BYTES, HELPER_PATH } from "../contract/helper.ts";
 import { directories } from "../lib/files.ts";
 import { runtimeSite } from "../testing/runtime_site.ts";
-import { HELPER_MEMORY_BYTES } from "../contract/helper.ts";
 import { Helpers } from "./helpers.ts";
-import { checkRecovery, checkSandbox, deadline, outcome, runScript } from "./testing.ts";
+import { checkRecovery, checkSandbox, deadline, outcome, readWhole, runScript } from "./testing.ts";
 
 /** The variables would break the helper if it got them itself. */
 const SANDBOX = {
@@ -25,11 +24,16 @@ Deno.test("the helper serves containers that have only BusyBox, and outlives the
     await using runtime = await site.open();
     using helpers = new Helpers(runtime.engine);
     await t.step("with runc", async () => {
-      await runtime.engine.create(testSpec("a", SANDBOX));
+      const container = await runtime.engine.create(testSpec("a", SANDBOX));
+      const shim = /PPid:\s*(\d+)/.exec(Deno.readTextFileSync(`/proc/${container.pid}/status`))?.[1];
       const helper = helpers.of("a");
       await checkSandbox(helper);
       await checkRecovery(helper);
       assert.equal(runtime.io.execCount, 0);
+      const shimBytes = () => Number(/wchar: (\d+)/.exec(Deno.readTextFileSync(`/proc/${shim}/io`))?.[1]);
+      const before = shimBytes();
+      const { length } = await readWhole(helper, "/tmp/file");
+      assert.ok(shimBytes() - before < length / 10, "a file does not pass through containerd's shim");
       ({ pid } = await helper.start({ args: ["cat"], stdin: true, isBackground: true }, signal));
     });
     await t.step("as the container's user, beside a command", async () => {

@@ -156,6 +156,20 @@ Deno.test("a helper of a later version is rejected", async () => {
   );
 });
 
+Deno.test("calls use the helper's spare pipes, and a helper that closes them is killed", async () => {
+  const direct = answering([STARTED]).session;
+  const session = fakeSession(async (hello) => {
+    await session.output.push({ stream: "stdout", data: hello.subarray(9, -1) });
+    await send(session, 0, ["hello", { version: HELPER_VERSION, input: 5, output: 8 }]);
+  });
+  const openPipes = () => Promise.resolve({ ...direct, [Symbol.dispose]() {} });
+  const helper = new Helper(() => Promise.resolve(Object.assign(session, { openPipes })));
+  using process = await helper.start(COMMAND, deadline());
+  direct.output.close();
+  await assert.rejects(outcome(process), { code: "unavailable" });
+  assert.equal(session.isKilled, true);
+});
+
 Deno.test("a helper that exits at its start is reported with its error output", async () => {
   const session = fakeSession(async () => {
     await session.output.push({ stream: "stderr", data: new TextEncoder().encode("out of memory\n") });

@@ -160,7 +160,8 @@ export async function checkSandbox(helper: Helper): Promise<void> {
 
 /** Checks that a helper is replaced after the sandbox has killed it, and after the sandbox has written to its pipe. */
 export async function checkRecovery(helper: Helper): Promise<void> {
-  for (const script of ["kill -9 $PPID", "echo this is not a frame >/proc/$PPID/fd/1"]) {
+  const junk = "echo this is not a frame >/proc/$PPID/fd/1";
+  for (const script of ["kill -9 $PPID", junk]) {
     await assert.rejects(runScript(helper, `${script}; sleep 1000`), { code: "unavailable" });
     assert.equal((await runScript(helper, "echo again")).stdout, "again\n");
   }

@@ -1,38 +1,46 @@
 /** The helper: the program inside a sandbox that serves the agent's calls on its standard streams. */
 
+import { SpentBuffers } from "../../deno/spent_buffers.ts";
 import { reasonOf, RuntimeError } from "../../lib/errors.ts";
 import { Call, decodeJson, encodeJson, HELPER_VERSION, type Request } from "../calls.ts";
-import { encodeFrame, type Frame, FrameDecoder, MAX_DATA_BYTES, MAX_REQUEST_BYTES } from "../frames.ts";
+import { encodeFrame, type Frame, FrameDecoder, MAX_REQUEST_BYTES } from "../frames.ts";
 import { readFile, writeFile } from "./files.ts";
 import { Processes } from "./processes.ts";
-import { checked, Pipe, Poller, systemError } from "./system.ts";
+import { checked, makePipe, Pipe, Poller, systemError } from "./system.ts";
 
 const poller = new Poller();
-const output = new Pipe(1, poller);
 const processes = new Processes(poller);
 const calls = new Map<number, Call>();
+const spent = new SpentBuffers();
+// The helper keeps both ends of the spare pipes, so that they outlive each agent.
+const [[input], [, output]] = [makePipe(), makePipe()];
 
 Deno.addSignalListener("SIGCHLD", () => processes.reap());
 void poller.run();
-const decoder = new FrameDecoder(MAX_REQUEST_BYTES);
-for await (const chunk of new Pipe(0, poller).chunks(new Uint8Array(MAX_DATA_BYTES))) {
-  for (const frame of decoder.decode(chunk)) receive(frame);
-}
+void listen(new Pipe(input, poller), new Pipe(output, poller));
+await listen(new Pipe(0, poller), new Pipe(1, poller));
 for (const callId of calls.keys()) close(callId);
 Deno.exit(0);
 
-function receive(frame: Frame): void {
-  if (frame.kind === "hello") {
-    for (const callId of calls.keys()) close(callId);
-    void output.write(frame.payload);
-    void write({ kind: "hello", callId: 0, payload: encodeJson({ version: HELPER_VERSION }) });
-  } else if (frame.kind === "open") void serve(frame);
-  else if (frame.kind === "close") close(frame.callId);
-  else calls.get(frame.callId)?.accept(frame);
-}
-
-function write(frame: Frame): Promise<void> {
-  return output.write(encodeFrame(frame));
+async function listen(from: Pipe, to: Pipe): Promise<void> {
+  const write = (frame: Frame): Promise<void> => {
+    spent.add(frame.payload.length);
+    return to.write(encodeFrame(frame));
+  };
+  const decoder = new FrameDecoder(MAX_REQUEST_BYTES);
+  for await (const chunk of from.chunks(new Uint8Array(MAX_REQUEST_BYTES))) {
+    spent.add(chunk.length);
+    for (const frame of decoder.decode(chunk)) {
+      if (frame.kind === "hello") {
+        for (const callId of calls.keys()) close(callId);
+        void to.write(frame.payload);
+        void write({ ...frame, payload: encodeJson({ version: HELPER_VERSION, input, output }) });
+      } else if (frame.kind === "open") {
+        void serve(new Call(frame.callId, write), decodeJson(frame) as Request);
+      } else if (frame.kind === "close") close(frame.callId);
+      else calls.get(frame.callId)?.accept(frame);
+    }
+  }
 }
 
 function close(callId: number): void {
@@ -40,14 +48,12 @@ function close(callId: number): void {
   calls.delete(callId);
 }
 
-async function serve(opening: Frame): Promise<void> {
-  const { callId } = opening;
-  const call = new Call(callId, write);
-  calls.set(callId, call);
-  const result = await handle(decodeJson(opening) as Request, call).catch(failure);
+async function serve(call: Call, request: Request): Promise<void> {
+  calls.set(call.id, call);
+  const result = await handle(request, call).catch(failure);
   await call.send("end", encodeJson(result ?? {}));
   // A new agent may have given this id to another call.
-  if (calls.get(callId) === call) close(callId);
+  if (calls.get(call.id) === call) close(call.id);
 }
 
 async function handle(request: Request, call: Call): Promise<object | void> {

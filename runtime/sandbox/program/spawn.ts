@@ -1,7 +1,17 @@
 import type { WindowSize } from "../../engine.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import type { Command } from "../calls.ts";
-import { checked, cString, libc, O_CLOEXEC, O_NOCTTY, O_RDWR, systemError, textAt } from "./system.ts";
+import {
+  checked,
+  cString,
+  libc,
+  makePipe,
+  O_CLOEXEC,
+  O_NOCTTY,
+  O_RDWR,
+  systemError,
+  textAt,
+} from "./system.ts";
 
 const F_DUPFD_CLOEXEC = 1030, TIOCSWINSZ = 0x5414;
 /** Flags of posix_spawn(3): reset the signals' handlers and their mask, and start a new session. */
@@ -27,9 +37,7 @@ export function spawn(command: Command, env: Record<string, string>): Spawned {
   afterwards.defer(() => libc.posix_spawn_file_actions_destroy(actions));
   const own = (fd: number): number => undo.adopt(checked(fd), libc.close);
   const pipeTo = (target: number): number => {
-    const ends = new Int32Array(2);
-    checked(libc.pipe2(ends, O_CLOEXEC));
-    const [theirs, ours] = target === 0 ? ends : ends.reverse();
+    const [theirs, ours] = target === 0 ? makePipe() : makePipe().reverse();
     libc.posix_spawn_file_actions_adddup2(actions, afterwards.adopt(theirs, libc.close), target);
     return own(ours);
   };

@@ -73,6 +73,13 @@ export function textAt(pointer: Deno.PointerValue): string {
   return pointer === null ? "" : Deno.UnsafePointerView.getCString(pointer);
 }
 
+/** Returns the reading and the writing end of a new pipe. */
+export function makePipe(): number[] {
+  const ends = new Int32Array(2);
+  checked(libc.pipe2(ends, O_CLOEXEC));
+  return [...ends];
+}
+
 /** Waits for descriptors, with one thread for all of them. A sandbox that is out of processes can start no more threads. */
 export class Poller {
   readonly #fd = checked(libc.epoll_create1(O_CLOEXEC));
