@@ -23,6 +23,7 @@ import {
   DirectoryRecords,
   type DirectoryRecordsOptions,
 } from "../../agent/scheduling/placement/directory_records.ts";
+import { PoolRecords } from "../../agent/scheduling/pools/pool_records.ts";
 import { tcpPort } from "../../agent/spec/ports.ts";
 import { ImageRecords } from "../../agent/storage/images/image_records.ts";
 import { HomeNodeRecords } from "../../agent/storage/volumes/home_node_records.ts";
@@ -154,6 +155,9 @@ async function addOperations(records: RecordStore): Promise<void> {
   const schedules = new ScheduleRecords(records);
   const run = { dueMs: AT_MS, settledMs: AT_MS + 1, problem: "no room", isStarting: false, missed: 2 };
   await schedules.settle(schedules.find("report")!.id, run);
+  const request = create(VmSpawnRequestSchema, { name: "shop-base", imageRef: "box:1", env: ["KEY=sample"] });
+  const pool = { id: "0123456789ab", name: "shop-base", size: 8, revision: "ba9876543210", createdBy: "ops" };
+  await new PoolRecords(records).put({ ...pool, createdAtMs: AT_MS, request });
   // The cluster's own target is a temporary folder.
   const offsite = new OffsiteRecords(records);
   const settings = offsite.settings()!;

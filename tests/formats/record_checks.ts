@@ -26,6 +26,7 @@ import {
   DirectoryRecords,
   type DirectoryRecordsOptions,
 } from "../../agent/scheduling/placement/directory_records.ts";
+import { PoolRecords } from "../../agent/scheduling/pools/pool_records.ts";
 import { secretKey } from "../../agent/spec/secrets.ts";
 import { BackupRecords } from "../../agent/storage/backups/backup_records.ts";
 import { imageKeyOf, ImageRecords } from "../../agent/storage/images/image_records.ts";
@@ -182,6 +183,15 @@ export const RECORD_CHECKS: Record<string, (records: RecordStore) => void | Prom
       [times.expression, times.timeZone, request.imageRef],
       ["@yearly", "Europe/Berlin", "report:1"],
     );
+  },
+  "sandbox-pool"(records) {
+    const request = { imageRef: "box:1", env: ["KEY=sample"] };
+    has(new PoolRecords(records).get("shop-base"), {
+      id: "0123456789ab",
+      size: 8,
+      createdAtMs: AT_MS,
+      request,
+    });
   },
   "schedule-run"(records) {
     const schedules = new ScheduleRecords(records);

@@ -12,6 +12,7 @@ import * as schedule from "../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { RequestRecordSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { FolderRecordSchema } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { ImageRecordSchema } from "../../proto/gen/hypercore/v1/image_pb.ts";
+import { PoolRecordSchema } from "../../proto/gen/hypercore/v1/pool_pb.ts";
 import { PortAccessSchema } from "../../proto/gen/hypercore/v1/port_access_pb.ts";
 import { ProjectSchema } from "../../proto/gen/hypercore/v1/project_pb.ts";
 import { RecordFileEntrySchema } from "../../proto/gen/hypercore/v1/record_pb.ts";
@@ -51,6 +52,7 @@ const STORED: readonly DescMessage[] = [
   CompactRevisionSchema,
   FolderRecordSchema,
   ImageRecordSchema,
+  PoolRecordSchema,
   PortAccessSchema,
   ProjectSchema,
   RecordFileEntrySchema,
