@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { MAX_POOL_LOGS } from "../../agent/operations/logs/cleanup.ts";
 import type { Sandbox } from "../../agent/sandboxes/pools/sandboxes.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -111,6 +112,7 @@ Deno.test("each node fills its share of a pool, and gives each member out once",
     assert.match(own, /^hypercore_pool_ready_members\{pool="acme-base"\} 2$/m);
     assert.match(own, /^hypercore_pool_claims_total\{pool="acme-base"\} 7$/m);
     assert.match(own, /^hypercore_pool_claim_wait_seconds_count\{pool="acme-base"\} 7$/m);
+    assert.doesNotMatch(own, /acme-base--/);
     assert.doesNotMatch(await metrics(""), /acme-base/);
   });
 
@@ -158,10 +160,14 @@ Deno.test("each node fills its share of a pool, and gives each member out once",
 
   await t.step("stop removes the pool with its sandboxes, and no member has caused an event", async () => {
     await claim(n2);
+    for (let count = 0; count < MAX_POOL_LOGS; count++) {
+      await n1.running.pools.sandboxes.delete((await claim(n1)).id);
+    }
     await until("n1 knows the claim", async () => /1 claimed/.test(await cli("list")));
     await cli("stop acme-base");
     await until("all are gone", async () => [...await idsOn(n1), ...await idsOn(n2)].length === 0);
     await assert.rejects(claim(n1), { code: "not-found" });
+    await until("the older logs are gone", () => n1.engine.listLogs().length === MAX_POOL_LOGS);
     closing.abort();
     await reading;
     assert.deepEqual(events, []);

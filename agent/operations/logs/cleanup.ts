@@ -1,14 +1,18 @@
 import { applicationOf } from "../../../runtime/contract/logs.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { onFailure } from "../../../runtime/lib/log.ts";
+import { poolOfMember } from "../../spec/pool_members.ts";
 import type { LogsOptions } from "./types.ts";
 
 type Options = Pick<LogsOptions, "apps" | "engine" | "manager" | "log">;
 
+/** How many logs of a pool's removed members a node keeps. More would displace the logs of other workloads. */
+export const MAX_POOL_LOGS = 16;
+
 /**
  * Deletes the retained logs of an application when it is removed, as `docker compose down` does. Runs until
  * the result is disposed. Also watches stopping workloads, because a node that was down learns of the removal
- * first and stops its replicas later.
+ * first and stops its replicas later. Deletes the older logs of pools too.
  */
 export function removeLogsWithApplications(options: Options): AsyncDisposable {
   const { apps, engine, manager, log } = options;
@@ -19,6 +23,8 @@ export function removeLogsWithApplications(options: Options): AsyncDisposable {
       const kept = type === "stopped" ? engine.listLogs().findLast((each) => each.id === id) : undefined;
       const application = kept && applicationOf(kept);
       if (application !== undefined) await removeLogsOfEarlier(application, options);
+      const pool = kept && poolOfMember(kept.name);
+      if (pool !== undefined) await removeOlderLogs(pool, options);
     }
   })().catch(onFailure(log).error("cannot watch for logs to delete"));
   return {
@@ -27,6 +33,13 @@ export function removeLogsWithApplications(options: Options): AsyncDisposable {
       await watching;
     },
   };
+}
+
+async function removeOlderLogs(pool: string, { engine, log }: Options): Promise<void> {
+  const older = engine.listLogs().filter(({ name, removedMs }) => removedMs && poolOfMember(name) === pool)
+    .sort((a, b) => (b.removedMs ?? 0) - (a.removedMs ?? 0)).slice(MAX_POOL_LOGS);
+  await engine.removeLogs((kept) => older.some(({ id }) => id === kept.id))
+    .catch(onFailure(log).warn("cannot delete the older logs of a pool", { pool }));
 }
 
 /**

@@ -10,6 +10,7 @@ import { owningApplication } from "../../spec/replica_name.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload, WorkloadEvent } from "../../workloads/workload.ts";
 import { serviceText, type ServiceTotals } from "./service_text.ts";
+import { poolOfMember } from "../../spec/pool_members.ts";
 
 /** Interval at which the totals are updated without a scrape, and removed services are dropped, in milliseconds. */
 export const SWEEP_MS = 60_000;
@@ -191,5 +192,6 @@ function serviceOf(
 ): string {
   const application = owningApplication(request);
   if (application !== undefined) return `${application}/${request.replica?.service ?? "(jobs)"}`;
-  return `${request.name || id}/${request.name || id}`;
+  const name = poolOfMember(request.name ?? "") ?? (request.name || id);
+  return `${name}/${name}`;
 }

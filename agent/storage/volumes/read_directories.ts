@@ -125,5 +125,5 @@ export class ReadDirectories implements AsyncDisposable {
 }
 
 function ownerOf(request: VmSpawnRequest): string {
-  return owningApplication(request) ?? (request.name || "-");
+  return owningApplication(request) ?? (request.job?.pool || request.name || "-");
 }
