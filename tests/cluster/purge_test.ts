@@ -214,6 +214,7 @@ Deno.test("the purge of a scope treats each kind of record as its row says", asy
   await until("the workload's request is stored", () => records.list("request/").length > 0);
   await run("secret set zoo_key");
   await run("spawn web:1 --name zoo-dump --memory 64 --volume zoo_db:/data --schedule @yearly");
+  await run(`spawn web@sha256:${"1".repeat(64)} --name zoo-base --memory 64 --runtime runc --pool 1`);
   const template = {
     imageRef: "web:1",
     memory: 64,

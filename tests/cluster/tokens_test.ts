@@ -81,7 +81,7 @@ const OPERATE = words(`
   PreviewService/Scale PreviewService/Rollback PreviewService/Start PreviewService/Stop PreviewService/Restart
   PreviewService/Remove PreviewService/Backup PreviewService/Restore PreviewService/Move
   PreviewService/RestartWorkload PreviewService/RemoveWorkload
-  ScheduleService/Create
+  PoolService/Create ScheduleService/Create
   SecretService/Login SecretService/Logout SecretService/Remove SecretService/Set
   TerminalService/Open TerminalService/Send
   VolumeService/Acknowledge VolumeService/CheckRoom VolumeService/Export VolumeService/Import VolumeService/Remove VolumeService/SetAside

@@ -1,6 +1,7 @@
 /** The limits of the cluster, of a token and of a node. */
 
 import { createHash } from "node:crypto";
+import { create } from "@bufbuild/protobuf";
 import { MAX_AUDIT_BYTES } from "../../agent/api/audit/audit_log.ts";
 import * as calls from "../../agent/api/call_limits.ts";
 import { MAX_GRANTS } from "../../agent/api/scope.ts";
@@ -18,14 +19,16 @@ import { MAX_EVENT_FILE_BYTES, MAX_INCIDENTS } from "../../agent/operations/hist
 import { MAX_SERVICES as MAX_COUNTED_SERVICES } from "../../agent/proxy/telemetry/service_requests.ts";
 import { MAX_APPLICATIONS, MAX_REVISIONS, MAX_SERVICES } from "../../agent/apps/core/limits.ts";
 import { MAX_SCHEDULES } from "../../agent/scheduling/cron/schedule_service.ts";
+import { MAX_POOLS } from "../../agent/scheduling/pools/pool_service.ts";
 import { MAX_OUTPUT_BYTES } from "../../agent/calls/exec_sync.ts";
-import { MAX_HOST_PORTS, MAX_PORTS, MAX_WORKLOADS } from "../../agent/spec/limits.ts";
+import { MAX_HOST_PORTS, MAX_POOL_SIZE, MAX_PORTS, MAX_WORKLOADS } from "../../agent/spec/limits.ts";
 import { MAX_BUILT_IMAGES, MAX_LOADED_IMAGES } from "../../agent/storage/images/image_records.ts";
 import { MAX_SCOPE_IMAGES } from "../../agent/storage/images/scoped_images.ts";
 import { MAX_ROTATIONS } from "../../agent/trust/beacon/identity.ts";
 import { MAX_STOPPED_LOG_BYTES } from "../../agent/trust/proof/log.ts";
 import { MAX_NAMES_PER_DAY } from "../../agent/trust/usage/ledger.ts";
 import { MAX_USAGE_BYTES } from "../../agent/trust/usage/store.ts";
+import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { MAX_FILE_BYTES } from "../../runtime/contract/file_access.ts";
 import {
   MAX_HEADER_BYTES,
@@ -50,6 +53,11 @@ function setSecret(name: string, bytes: number): Call {
     method: "hypercore.v1.SecretService/Set",
     body: { name, value: new Uint8Array(bytes).toBase64() },
   };
+}
+
+function createPool(size: number): Call {
+  const request = { name: "more", imageRef: `box@sha256:${"0".repeat(64)}`, runtime: { name: "runc" } };
+  return { method: "hypercore.v1.PoolService/Create", body: { size, request } };
 }
 
 /** Stores `count` empty records, or secrets of `bytes`. That is much quicker than as many calls. */
@@ -178,6 +186,22 @@ export const CLUSTER_LIMITS: Limit[] = [
       method: "hypercore.v1.ScheduleService/Create",
       body: { cron: "0 0 29 2 *", request: { imageRef: "job:1" } },
     }),
+  },
+  {
+    what: "pools",
+    value: MAX_POOLS,
+    async fill({ running }, count) {
+      // No node is eligible for these pools, so no member starts.
+      const request = create(VmSpawnRequestSchema, { imageRef: "box:1", node: "none" });
+      const pool = { id: "", size: 1, revision: "1", createdAtMs: 0, createdBy: "", request };
+      await Promise.all(times(count, (at) => running.pools.records.put({ ...pool, name: `p${at}` })));
+      return createPool(1);
+    },
+  },
+  {
+    what: "ready members of a pool on each node",
+    value: MAX_POOL_SIZE,
+    inputs: (size) => [createPool(size)],
   },
   {
     what: "registry logins",
