@@ -480,7 +480,7 @@ function addCallOptions(command: Command) {
     .addOption(
       parsed(
         "--pool <count>",
-        "keep this many unused sandboxes ready on each node; they are microVMs with --network internet-only and --disk 1g by default",
+        "keep this many unused sandboxes ready on each node; by default, each is a microVM that reaches only the internet and has a disk of 1 GiB",
         (text) => parseInteger(text, 1, MAX_POOL_SIZE),
       ),
     )
