@@ -17,6 +17,7 @@ import { Version } from "../../proto/gen/containerd/services/version/v1/version_
 import { type Http2Call, Http2Link, requestOver } from "../http2/link.ts";
 import { mapError } from "../lib/streams.ts";
 import { describeCall, type FailedCall, runtimeErrorFromConnect } from "./errors.ts";
+import { unaryCall } from "./unary_call.ts";
 
 /** Default deadline of a unary call, in milliseconds. */
 export const DEFAULT_CALL_TIMEOUT_MS = 30_000;
@@ -70,19 +71,7 @@ export class ContainerdClient implements AsyncDisposable {
     this.socket = options.socket;
     this.namespace = options.namespace;
     this.#session = new Session(options.socket);
-    const transport = containerdTransport(
-      createGrpcTransport({
-        baseUrl: BASE_URL,
-        sessionManager: this.#session,
-        acceptCompression: [],
-        readMaxBytes: MAX_MESSAGE_BYTES,
-        interceptors: [(next) => (request) => {
-          request.header.set("containerd-namespace", options.namespace);
-          return next(request);
-        }],
-      }),
-      { socket: options.socket, timeoutMs: options.timeoutMs ?? DEFAULT_CALL_TIMEOUT_MS },
-    );
+    const transport = containerdTransport(this.#session, options);
     const client = <T extends DescService>(service: T): Client<T> => createClient(service, transport);
     this.containers = client(Containers);
     this.content = client(Content);
@@ -116,29 +105,38 @@ export function inLease(leaseId: string): { headers: Record<string, string> } {
   return { headers: { "containerd-lease": leaseId } };
 }
 
-/** Wraps a transport: unary calls get a default deadline, and errors of all calls become `RuntimeError`s. */
-function containerdTransport(inner: Transport, options: { socket: string; timeoutMs: number }): Transport {
+/** Returns a transport whose unary calls have a default deadline, and whose errors are `RuntimeError`s. */
+function containerdTransport(session: Session, options: ContainerdClientOptions): Transport {
+  const { socket, namespace, timeoutMs: defaultMs = DEFAULT_CALL_TIMEOUT_MS } = options;
+  const streams = createGrpcTransport({
+    baseUrl: BASE_URL,
+    sessionManager: session,
+    acceptCompression: [],
+    readMaxBytes: MAX_MESSAGE_BYTES,
+  });
+  const inNamespace = (header: HeadersInit | undefined) => ({
+    ...header && Object.fromEntries(new Headers(header)),
+    "containerd-namespace": namespace,
+  });
   const translate = (error: unknown, call: Omit<FailedCall, "socket">) =>
-    runtimeErrorFromConnect(error, { ...call, socket: options.socket });
+    runtimeErrorFromConnect(error, { ...call, socket });
   return {
-    async unary(method, signal, timeoutMs, header, input, contextValues) {
-      try {
-        return await inner.unary(
-          method,
-          signal,
-          timeoutMs ?? options.timeoutMs,
-          header,
-          input,
-          contextValues,
-        );
-      } catch (error) {
-        throw translate(error, { what: describeCall(method, input), signal });
-      }
+    async unary(method, signal, timeoutMs = defaultMs, header, input) {
+      const message = await unaryCall(method, {
+        input,
+        headers: inNamespace(header),
+        request: (...call) => session.request(...call),
+        maxBytes: MAX_MESSAGE_BYTES,
+        timeoutMs: timeoutMs > NO_TIMEOUT ? timeoutMs : Infinity,
+        signal,
+      }).catch((error) => Promise.reject(translate(error, { what: describeCall(method, input), signal })));
+      const none = new Headers();
+      return { stream: false, service: method.parent, method, message, header: none, trailer: none };
     },
-    async stream(method, signal, timeoutMs, header, input, contextValues) {
+    async stream(method, signal, timeoutMs, header, input) {
       const call = { what: describeCall(method, undefined), signal };
       try {
-        const response = await inner.stream(method, signal, timeoutMs, header, input, contextValues);
+        const response = await streams.stream(method, signal, timeoutMs, inNamespace(header), input);
         return { ...response, message: mapError(response.message, (error) => translate(error, call)) };
       } catch (error) {
         throw translate(error, call);

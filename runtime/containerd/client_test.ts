@@ -1,6 +1,12 @@
 import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { once } from "node:events";
+import type { OutgoingHttpHeaders, ServerHttp2Stream } from "node:http2";
+import { create, toBinary } from "@bufbuild/protobuf";
+import { VersionResponseSchema } from "../../proto/gen/containerd/services/version/v1/version_pb.ts";
+import http2 from "../deno/http2.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { ContainerdClient, NO_TIMEOUT } from "./client.ts";
+import { ContainerdClient, MAX_MESSAGE_BYTES, NO_TIMEOUT } from "./client.ts";
 
 /** Timeout for the end of a call, milliseconds; far longer than any call takes. */
 const DEADLINE_MS = 60_000;
@@ -125,4 +131,36 @@ Deno.test("a call to an unresponsive containerd ends by timeout, abort or dispos
   } finally {
     await Deno.remove(dir, { recursive: true });
   }
+});
+
+Deno.test("a unary call accepts only a whole response of limited size", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  let answer: { body: Uint8Array; trailers: OutgoingHttpHeaders };
+  const server = http2.createServer().on("stream", (stream: ServerHttp2Stream) => {
+    stream.on("error", () => {}).resume();
+    stream.respond({ "content-type": "application/grpc" }, { waitForTrailers: true });
+    stream.on("wantTrailers", () => stream.sendTrailers(answer.trailers)).end(answer.body);
+  });
+  await once(server.listen(`${dir}/s`), "listening");
+  stack.defer(() => void server.close());
+  const client = stack.use(new ContainerdClient({ socket: `${dir}/s`, namespace: "n" }));
+  const framed = (length: number) => {
+    const message = toBinary(
+      VersionResponseSchema,
+      create(VersionResponseSchema, { version: "v".repeat(length) }),
+    );
+    const body = Buffer.concat([new Uint8Array(5), message]);
+    body.writeUint32BE(message.length, 1);
+    return body;
+  };
+  const call = (body: Uint8Array, trailers: OutgoingHttpHeaders = { "grpc-status": 0 }) => {
+    answer = { body, trailers };
+    return client.version.version({});
+  };
+  assert.equal(await failure(call(framed(9).subarray(0, -1))), "unavailable");
+  assert.equal(await failure(call(framed(9), { other: 1 })), "unavailable");
+  await assert.rejects(call(framed(9), { "grpc-status": 5, "grpc-message": "f%C3%BCr" }), /: für$/);
+  assert.equal(await failure(call(framed(MAX_MESSAGE_BYTES))), "exhausted");
+  for (const length of [0, 200_000]) assert.equal((await call(framed(length))).version.length, length);
 });
