@@ -18,12 +18,6 @@ export interface PrivateContainerdOptions {
 
 const CONFIG_FLAG = "--config";
 
-/**
- * Value of GOGC for containerd: the heap growth, in percent, that triggers a garbage collection. Go's default
- * is 100.
- */
-const HEAP_GROWTH_PERCENT = "25";
-
 /** Time between SIGTERM and SIGKILL when containerd is stopped, in milliseconds. */
 const STOP_GRACE_MS = 10_000;
 
@@ -145,7 +139,7 @@ export class PrivateContainerd {
     return new Promise((resolve, reject) => {
       const child = spawn(binary, [CONFIG_FLAG, this.#configFile, "--log-level", "warn"], {
         detached: true,
-        env: { ...process.env, PATH: this.#options.path, GOGC: HEAP_GROWTH_PERCENT },
+        env: { ...process.env, PATH: this.#options.path },
         stdio: ["ignore", log, log],
       });
       const ended = new Promise<void>((done) => child.once("exit", () => done()));
