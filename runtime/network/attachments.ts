@@ -38,6 +38,7 @@ import {
   type NetworkRecord,
   readLeases,
   removeEmptyLeases,
+  removeLease,
 } from "./records.ts";
 import type { SharedState } from "./shared_state.ts";
 import { addressCount } from "./subnet.ts";
@@ -78,6 +79,7 @@ export class Attachments implements Network {
   readonly #state: SharedState;
   readonly #host: AttachmentsOptions["host"];
   readonly #ipamDir: string;
+  readonly #leaseDir: string;
   readonly #cni: CniDriver;
   readonly #resting: RecentlyFreedAddresses;
   readonly #flows: FlowRemoval;
@@ -91,6 +93,7 @@ export class Attachments implements Network {
     this.#state = state;
     this.#host = host;
     this.#ipamDir = `${dataDir}/network/ipam`;
+    this.#leaseDir = `${this.#ipamDir}/${NETWORK_NAME}`;
     this.#cni = new CniDriver({ cniPath, run });
     this.#resting = new RecentlyFreedAddresses(() => host.usableSubnets);
     this.#flows = new FlowRemoval(run);
@@ -450,7 +453,8 @@ export class Attachments implements Network {
       const addresses = [link.address, ...this.#state.links.hasIpv6 ? [ipv6Of(link.address)] : []];
       await allDone(addresses.map((address) => this.#flows.remove(address)));
     }
-    await call({ verb: "DEL", prevResult: result });
+    const isFreed = link && await removeLease(this.#leaseDir, { id: cniId, address: link.address });
+    if (!isFreed) await call({ verb: "DEL", prevResult: result });
     for (const name of new Set([id, cniId])) if (await this.#state.netns.remove(name)) removed.netns = 1;
     // Change the network's stored record and its nft rules under one lock, so that the periodic check of the
     // rules never sees them disagree.
@@ -484,11 +488,11 @@ export class Attachments implements Network {
   }
 
   #removeEmptyLeases(): Promise<void> {
-    return removeEmptyLeases(`${this.#ipamDir}/${NETWORK_NAME}`, this.#state.records);
+    return removeEmptyLeases(this.#leaseDir, this.#state.records);
   }
 
   #leases(): ReturnType<typeof readLeases> {
-    return readLeases(`${this.#ipamDir}/${NETWORK_NAME}`);
+    return readLeases(this.#leaseDir);
   }
 
   #caller(context: CniContext, plugin = this.#plugin) {

@@ -4,6 +4,7 @@ import { connectionElements, parseRefused } from "./connection_limits.ts";
 import {
   accessChange,
   chainNames,
+  type ContainerChain,
   containerChains,
   elementChange,
   type HostAccess,
@@ -22,6 +23,8 @@ import type { Subnet } from "./subnet.ts";
 
 /** Placeholder for the body of an nft chain that was not read from the kernel yet. It differs from every real body. */
 const UNKNOWN_BODY = "?";
+/** Maximum number of different chains whose listing is remembered. */
+const MAX_KNOWN_BODIES = 64;
 
 /**
  * Manages the nft table that isolates the containers of a subnet. Only {@linkcode Isolation.add} and {@linkcode Isolation.remove} may
@@ -45,6 +48,8 @@ export class Isolation {
   #rules?: string;
   /** Bodies of the chains that contain the rules of a single container, by chain name, as nft listed them. */
   #chains = new Map<string, string>();
+  /** How nft lists a chain, by the text of its rules. Containers with the same rules need only one listing. */
+  readonly #bodies = new Map<string, string>();
 
   constructor(
     options: { subnet: Subnet; virtualNetwork?: string; proxyHosts?: readonly string[]; run: RunCommand },
@@ -95,6 +100,7 @@ export class Isolation {
       signal,
     );
     this.#routed = routed;
+    this.#bodies.clear();
     const listing = await this.#nft.list({ signal });
     const { rules, chains } = parseListing(listing ?? "");
     // The listing is undefined if another program has already removed the nft table. The next periodic check
@@ -133,13 +139,14 @@ export class Isolation {
   async add(container: IsolatedContainer, signal?: AbortSignal): Promise<void> {
     this.#containers.set(container.address, container);
     const hadRules = this.#mayHaveRules(container.address);
-    const names = containerChains(container.address, container.rules).map(({ name }) => name);
+    const chains = containerChains(container.address, container.rules);
+    const names = chains.map(({ name }) => name);
     // Record the container's nft chains before the change, because they may exist even if the change fails,
     // and must be removed later.
     for (const name of names) this.#chains.set(name, UNKNOWN_BODY);
     await this.#changes.change(elementChange(this.#subnet, container, { verb: "add", hadRules }), signal);
     for (const name of chainNames(container.address)) if (!names.includes(name)) this.#chains.delete(name);
-    for (const name of names) this.#chains.set(name, await this.#chainBody(name, signal));
+    for (const chain of chains) this.#chains.set(chain.name, await this.#chainBody(chain, signal));
   }
 
   /** Removes a container from the nft table. Does not throw if the table is missing. */
@@ -198,9 +205,14 @@ export class Isolation {
   }
 
   /** Returns the body of a chain. Lists only this chain, because the whole table may be long. */
-  async #chainBody(name: string, signal?: AbortSignal): Promise<string> {
-    const listing = await this.#nft.list({ chain: name, signal });
-    return listing === undefined ? UNKNOWN_BODY : parseListing(listing).chains.get(name) ?? UNKNOWN_BODY;
+  async #chainBody({ name, rules }: ContainerChain, signal?: AbortSignal): Promise<string> {
+    const text = rules.join("\n");
+    const body = this.#bodies.get(text) ??
+      parseListing(await this.#nft.list({ chain: name, signal }) ?? "").chains.get(name);
+    if (body === undefined) return UNKNOWN_BODY;
+    if (this.#bodies.size >= MAX_KNOWN_BODIES) this.#bodies.clear();
+    this.#bodies.set(text, body);
+    return body;
   }
 }
 

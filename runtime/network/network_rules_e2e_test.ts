@@ -99,7 +99,9 @@ Deno.test("rules are restored after an agent restart and a firewall flush", asyn
 Deno.test("changes to a container's chain are detected and reverted", async () => {
   await using opened = await openSite();
   const { site, networks } = opened;
+  await networks.attachments.attach(site.id("same-rules"), { rules: ONLY_8080 });
   const container = await networks.attachments.attach(site.id("a"), { rules: ONLY_8080 });
+  await networks.attachments.check(site.id("a"));
   const chain = ["inet", "hypercore_192_168_127_0_24", `egress_${container.address.replaceAll(".", "_")}`];
   await site.host.run("nft", "insert", "rule", ...chain, "accept");
   await reaches(container, [8080, 9090]);

@@ -192,10 +192,24 @@ export interface Lease {
 export async function readLeases(dir: string): Promise<Lease[]> {
   const addresses = (await fileNames(dir)).filter((name) => /^\d+\.\d+\.\d+\.\d+$/.test(name));
   const leases = await Promise.all(addresses.map(async (address) => {
-    const text = await readIfExists(`${dir}/${address}`);
-    return text === undefined ? [] : [{ address, id: text.split(/\r?\n/, 1)[0] }];
+    const id = await holderOf(`${dir}/${address}`);
+    return id === undefined ? [] : [{ address, id }];
   }));
   return leases.flat();
+}
+
+/**
+ * Frees an address as the plugin host-local would, which reads all leases for that. Returns false, and changes
+ * nothing, if the address is not leased to this container.
+ */
+export async function removeLease(dir: string, { id, address }: Lease): Promise<boolean> {
+  if (await holderOf(`${dir}/${address}`) !== id) return false;
+  await Deno.remove(`${dir}/${address}`).catch(ignoreMissing);
+  return true;
+}
+
+async function holderOf(leasePath: string): Promise<string | undefined> {
+  return (await readIfExists(leasePath))?.split(/\r?\n/, 1)[0];
 }
 
 /**

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { until } from "../../tests/support/until.ts";
 import { withInterfaces } from "./cni.ts";
-import { NetworkRecords, readLeases, removeEmptyLeases } from "./records.ts";
+import { NetworkRecords, readLeases, removeEmptyLeases, removeLease } from "./records.ts";
 
 Deno.test("id ranges are read again after a failure", async () => {
   const dir = await Deno.makeTempDir();
@@ -45,4 +45,16 @@ Deno.test("empty leases are removed although host-local holds its lock at that m
   await lock.unlock();
   await removed;
   assert.deepEqual(await readLeases(dir), [{ address: "10.0.0.3", id: "web" }]);
+});
+
+Deno.test("a lease is removed only for the container that holds it", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const lease = { id: "second", address: "10.0.0.2" };
+  await Deno.writeTextFile(`${dir}/${lease.address}`, "second\r\neth0");
+  assert.equal(await removeLease(dir, { ...lease, id: "first" }), false);
+  assert.deepEqual(await readLeases(dir), [lease]);
+  assert.equal(await removeLease(dir, lease), true);
+  assert.equal(await removeLease(dir, lease), false);
+  assert.deepEqual(await readLeases(dir), []);
 });

@@ -485,7 +485,7 @@ export function parseListing(text: string): Listing {
 const RULE_MAPS = ["egress", "ingress"] as const;
 
 /** A chain with the rules of one container. */
-interface ContainerChain {
+export interface ContainerChain {
   map: (typeof RULE_MAPS)[number];
   name: string;
   /** Rules in nft's syntax, each without its line break. */
