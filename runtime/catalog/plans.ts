@@ -43,6 +43,14 @@ export function hasOwnKernel(name: string): boolean {
 }
 
 /**
+ * Reports whether the task of a runtime's container is a plain process of the host, whose cgroup counts its usage.
+ * Other runtimes deliver signals and measure usage inside their own sandbox.
+ */
+export function hasPlainTasks(name = ""): boolean {
+  return [DEFAULT_RUNTIME, CRUN_RUNTIME, VM_RUNTIME].includes(name);
+}
+
+/**
  * Returns the name, host requirements and shim options for runc, or for a runtime that is selected by its
  * name in containerd. Throws `invalid` for invalid names and options.
  */

@@ -84,8 +84,8 @@ export interface EngineContext {
   snapshotter: string;
   /** State directory of the OCI runtimes, with a subdirectory per containerd namespace. */
   runtimeStateRoot: string;
-  /** Saves the final metrics of a task. Called before the task is deleted, with the pid of its process. */
-  metrics: { keepLast(id: string, pid: number): Promise<void> };
+  /** `keepLast` saves the final metrics of a task before its deletion. `expectStart` precedes the next task's start. */
+  metrics: { keepLast(id: string, task: EndedTask): Promise<void>; expectStart(id: string): void };
   log: Log;
   /** Timeout for retrying clean-up while containerd is unreachable, in milliseconds; 30 s by default. For tests. */
   absenceMs?: number;
@@ -98,6 +98,13 @@ export interface EngineContext {
   onRuntimeFailure?: () => Promise<void>;
   /** Called before every step; an exception fails the step. For tests. */
   observe?: (operation: Operation, step: string, id: string) => void | Promise<void>;
+}
+
+/** A task whose process has exited. Its exit code and the name of its runtime are absent if they are unknown. */
+export interface EndedTask {
+  pid: number;
+  exitCode?: number;
+  runtime?: string;
 }
 
 /** A container operation that consists of several steps. */

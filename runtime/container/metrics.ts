@@ -3,13 +3,12 @@ import { type Any, timestampMs } from "@bufbuild/protobuf/wkt";
 import * as v1 from "../../proto/gen/containerd/cgroups/v1/metrics_pb.ts";
 import * as v2 from "../../proto/gen/containerd/cgroups/v2/metrics_pb.ts";
 import { ProcessSchema, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
-import { CRUN_RUNTIME, DEFAULT_RUNTIME } from "../catalog/mod.ts";
+import { hasPlainTasks } from "../catalog/plans.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
 import type { ContainerMetrics, MetricsOptions } from "../engine.ts";
 import { cannot } from "../lib/errors.ts";
-import { VM_RUNTIME } from "../vm/selection.ts";
 import { CgroupMetrics, type CgroupUsage } from "./cgroup_metrics.ts";
-import { type EngineContext, findTask } from "./context.ts";
+import { type EndedTask, type EngineContext, findTask } from "./context.ts";
 import { processAgeMs } from "../kernel/processes.ts";
 
 /** Maximum number of containers whose last metrics are kept; beyond it, the oldest metrics are evicted. */
@@ -21,12 +20,6 @@ export const MAX_LAST_METRICS = 4_096;
 export const METRICS_TIMEOUT_MS = 5_000;
 
 /**
- * Runtimes whose shim reports the counters of the container's cgroup. Other runtimes measure usage inside
- * their own sandbox.
- */
-const CGROUP_RUNTIMES: readonly string[] = [DEFAULT_RUNTIME, CRUN_RUNTIME, VM_RUNTIME];
-
-/**
  * Reads the resource usage of tasks from their cgroups or from containerd, and keeps the last values of tasks
  * that have exited.
  */
@@ -34,6 +27,8 @@ export class TaskMetrics {
   readonly #context: Pick<EngineContext, "client" | "log">;
   readonly #cgroups: CgroupMetrics;
   readonly #last = new Map<string, ContainerMetrics>();
+  /** The values in `#last` that no later task of their container has outdated. */
+  readonly #final = new WeakSet<ContainerMetrics>();
 
   constructor(context: Pick<EngineContext, "client" | "log">, options: { cgroupRoot?: string } = {}) {
     this.#context = context;
@@ -44,6 +39,8 @@ export class TaskMetrics {
   async read(id: string, options: MetricsOptions = {}): Promise<ContainerMetrics> {
     const counted = this.#readCgroup(id, options);
     if (counted !== undefined) return counted;
+    const known = this.#last.get(id);
+    if (known !== undefined && this.#final.has(known)) return known;
     const fresh = await this.#readFresh(id, options).catch((error) => {
       // If reading fails, return the container's last known metrics. Shims return various errors between the
       // exit of a process and the removal of its cgroup.
@@ -58,13 +55,15 @@ export class TaskMetrics {
 
   /**
    * Saves the final metrics of a task that is about to be deleted. If they cannot be read, keeps the last
-   * known metrics and logs the error. `pid` is the pid of the task's process.
+   * known metrics and logs the error.
    */
-  async keepLast(id: string, pid: number): Promise<void> {
+  async keepLast(id: string, { pid, exitCode, runtime }: EndedTask): Promise<void> {
     const known = this.#last.get(id);
-    if (known?.isLast && known.pid === pid) return;
+    if (known?.isLast && known.pid === pid) return void this.#final.add(known);
+    const usage = exitCode === undefined ? undefined : this.#usageOf(id, runtime);
     try {
-      await this.#readFresh(id);
+      if (usage === undefined) await this.#readFresh(id);
+      else this.#remember(id, { ...usage, atMs: Date.now(), pid, exitCode, isLast: true });
     } catch (error) {
       this.#context.log.debug("cannot read the final resource usage of a container", {
         id,
@@ -72,28 +71,35 @@ export class TaskMetrics {
       });
     }
     const last = this.#last.get(id);
-    if (last !== undefined) this.#remember(id, { ...last, isLast: true });
+    if (last !== undefined) this.#final.add(this.#remember(id, { ...last, isLast: true }));
+  }
+
+  /** Must be called before a container's task starts, so that {@linkcode read} measures that task. */
+  expectStart(id: string): void {
+    const last = this.#last.get(id);
+    if (last !== undefined) this.#final.delete(last);
+  }
+
+  #usageOf(id: string, runtime: string | undefined): CgroupUsage | undefined {
+    try {
+      return hasPlainTasks(runtime) ? this.#cgroups.read(id) : undefined;
+    } catch {
+      return undefined;
+    }
   }
 
   /**
    * Reads a container's metrics directly from its cgroup, without containerd. Returns undefined if that is
    * impossible or the process has exited.
    */
-  #readCgroup(id: string, { pid = 0, runtime = "" }: MetricsOptions): ContainerMetrics | undefined {
-    if (pid === 0 || !CGROUP_RUNTIMES.includes(runtime)) return undefined;
-    let usage: CgroupUsage;
-    try {
-      usage = this.#cgroups.read(id);
-    } catch {
-      return undefined;
-    }
+  #readCgroup(id: string, { pid = 0, runtime }: MetricsOptions): ContainerMetrics | undefined {
+    const usage = pid === 0 ? undefined : this.#usageOf(id, runtime);
+    if (usage === undefined) return undefined;
     // Check that the process still exists after reading the cgroup. If it does, the container has not been
     // restarted in between, so the metrics belong to this process.
     const ageMs = processAgeMs(pid);
     if (ageMs === undefined) return undefined;
-    const read: ContainerMetrics = { ...usage, atMs: Date.now(), pid, ageMs, isLast: false };
-    this.#remember(id, read);
-    return read;
+    return this.#remember(id, { ...usage, atMs: Date.now(), pid, ageMs, isLast: false });
   }
 
   async #readFresh(
@@ -117,21 +123,20 @@ export class TaskMetrics {
     const usage = metric?.data === undefined ? undefined : parseUsage(metric.data);
     const isStopped = task.exitedAt !== undefined && timestampMs(task.exitedAt) > 0;
     if (usage === undefined) return undefined;
-    const read: ContainerMetrics = {
+    return this.#remember(id, {
       ...usage,
       atMs: metric?.timestamp ? timestampMs(metric.timestamp) : 0,
       pid: task.pid,
       ...(isStopped ? { exitCode: task.exitStatus } : { ageMs: processAgeMs(task.pid) }),
       isLast: isStopped,
-    };
-    this.#remember(id, read);
-    return read;
+    });
   }
 
-  #remember(id: string, metrics: ContainerMetrics): void {
+  #remember(id: string, metrics: ContainerMetrics): ContainerMetrics {
     this.#last.delete(id);
     this.#last.set(id, metrics);
     if (this.#last.size > MAX_LAST_METRICS) this.#last.delete(this.#last.keys().next().value!);
+    return metrics;
   }
 }
 

@@ -97,7 +97,7 @@ Deno.test("a process's age is parsed regardless of its name", () => {
 Deno.test("rule 8: the last metrics of a limited number of tasks are kept", async () => {
   const containerd = fakeTasks();
   const metrics = new TaskMetrics({ client: containerd.client, log: silentLog });
-  for (let i = 0; i <= MAX_LAST_METRICS; i++) await metrics.keepLast(`c${i}`, 1);
+  for (let i = 0; i <= MAX_LAST_METRICS; i++) await metrics.keepLast(`c${i}`, { pid: 1 });
   containerd.areGone = true;
   assert.equal((await metrics.read("c1")).isLast, true);
   await assert.rejects(
@@ -113,8 +113,8 @@ Deno.test("without a response of the shim the last metrics are returned", async 
   containerd.failure = cannot("call", "timeout", "no answer");
   assert.deepEqual(await metrics.read("c1"), first);
   await assert.rejects(metrics.read("c2"), /no answer/);
-  await metrics.keepLast("c1", 1);
-  await metrics.keepLast("c2", 1);
+  await metrics.keepLast("c1", { pid: 1 });
+  await metrics.keepLast("c2", { pid: 1 });
   assert.equal((await metrics.read("c1")).isLast, true);
 });
 
@@ -128,7 +128,7 @@ Deno.test("a container whose process is known to run is measured with one call",
   assert.equal(containerd.gets, 1);
 });
 
-Deno.test("a running runc container is measured without containerd", async () => {
+Deno.test("a runc container is measured without containerd, also at its end", async () => {
   const cgroupRoot = await Deno.makeTempDir({ prefix: "hc-metrics-" });
   await using _ = { [Symbol.asyncDispose]: () => Deno.remove(cgroupRoot, { recursive: true }) };
   await Deno.mkdir(`${cgroupRoot}/ns/c1`, { recursive: true });
@@ -153,6 +153,13 @@ Deno.test("a running runc container is measured without containerd", async () =>
   assert.deepEqual([cpuUs, pid, isLast], [70, Deno.pid, false]);
   assert.ok(ageMs !== undefined);
   assert.equal((await metrics.read("c1")).cpuUs, 70);
+  await Deno.writeTextFile(`${cgroupRoot}/ns/c1/cpu.stat`, "usage_usec 90\n");
+  await metrics.keepLast("c1", { pid: endedPid, exitCode: 137, runtime: "runc" });
+  containerd.failure = undefined;
+  const last = await metrics.read("c1");
+  assert.deepEqual([last.cpuUs, last.pid, last.exitCode, last.isLast], [90, endedPid, 137, true]);
+  metrics.expectStart("c1");
+  assert.equal((await metrics.read("c1")).isLast, false);
 });
 
 /** Simulates a containerd whose tasks all have the same metrics. */

@@ -4,7 +4,6 @@
  * The agent knows only the interface in `runtime/engine.ts`.
  */
 
-import type { Process } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
 import { taskEvents } from "../containerd/events.ts";
 import type { NetworkRules } from "../contract/network_rules.ts";
@@ -201,9 +200,14 @@ export class ContainerdEngine implements ContainerEngine {
 
   end(id: string, options: { graceMs: number; signal?: AbortSignal }): Promise<void> {
     return this.#change({ verb: "end", id, signal: options.signal }, async (signal) => {
-      const { record: { stopSignal } } = await this.#find("end", id);
-      const beforeDelete = ({ pid }: Process) => this.#metrics.keepLast(id, pid);
-      await endTask(this.#context, id, { stopSignal, graceMs: options.graceMs, beforeDelete, signal });
+      const { record } = await this.#find("end", id);
+      await endTask(this.#context, id, {
+        stopSignal: record.stopSignal,
+        runtime: record.options.runtime.name,
+        graceMs: options.graceMs,
+        beforeDelete: (task) => this.#metrics.keepLast(id, task),
+        signal,
+      });
     });
   }
 

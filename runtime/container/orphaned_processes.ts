@@ -1,10 +1,11 @@
+import { existsSync } from "node:fs";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { cgroupHierarchies, removeCgroup } from "../kernel/cgroups.ts";
 import { hasEnded, readIfThere } from "../kernel/kernel_files.ts";
 import { sleep } from "../lib/async.ts";
 import { signalProcess } from "../lib/command.ts";
 import { sha256Hex } from "../lib/digests.ts";
-import { directories, exists, isDirectory, removeAll } from "../lib/files.ts";
+import { directories, isDirectory, removeAll } from "../lib/files.ts";
 import { BACKUP_CGROUP } from "../lib/mounts.ts";
 import { killIfFrozen } from "./frozen.ts";
 
@@ -54,7 +55,7 @@ export async function killOrphanedProcesses(
   const groups = (await cgroupHierarchies()).map((hierarchy) => `${hierarchy}/${namespace}/${id}`);
   // If none of these paths exist, there is nothing to kill, and the far slower scan of all processes can be
   // skipped. Even a dead shim leaves its socket behind.
-  if (!await isAnyThere([shimSocket(owner.client, id), state, ...groups])) return;
+  if (![shimSocket(owner.client, id), state, ...groups].some((path) => existsSync(path))) return;
   await killIfFrozen({ namespace, id });
   await cleanUpsDone(owner, id);
   const shims = (await findShims(owner)).filter((shim) => shim.id === id);
@@ -70,10 +71,6 @@ export async function killOrphanedProcesses(
     else await removeEmptyCgroup(path);
   }
   await removeAll(state);
-}
-
-async function isAnyThere(paths: readonly string[]): Promise<boolean> {
-  return (await Promise.all(paths.map(exists))).includes(true);
 }
 
 /** Removes the socket of a dead shim, which neither the shim nor containerd removes. Idempotent. */

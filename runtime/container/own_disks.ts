@@ -96,7 +96,7 @@ export class OwnDisks {
     }
     const dir = this.#path(id);
     if (!this.#isMounted(id)) await mount(`${top}/${DISK_IMAGE}`, dir);
-    for (const path of sparePaths(dir)) await Deno.remove(path).catch(ignoreMissing);
+    for (const path of isNew ? [] : sparePaths(dir)) await Deno.remove(path).catch(ignoreMissing);
     if (!existsSync(`${dir}/layer`)) {
       await makeLayer(dir, { top, isTopVisible: snapshot[0].type !== "overlay" });
     }

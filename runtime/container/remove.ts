@@ -44,6 +44,7 @@ export async function removeContainer(
       await findContainer(context, id, signal) ?? await createPlaceholderRecord(context, id, signal),
     { signal, absenceMs },
   );
+  const record = container && decodeRecord(container);
   context.footprints.forget(id);
   let detaching: Promise<void> | undefined;
   const detach = () => detaching ??= step("network", () => network.detach(id));
@@ -59,12 +60,13 @@ export async function removeContainer(
     try {
       await step("stop", () =>
         endTask(context, id, {
-          stopSignal: decodeRecord(container)?.stopSignal ?? DEFAULT_STOP_SIGNAL,
+          stopSignal: record?.stopSignal ?? DEFAULT_STOP_SIGNAL,
+          runtime: record?.options.runtime.name,
           graceMs: options.graceMs ?? DEFAULT_GRACE_MS,
-          async beforeDelete({ pid }) {
+          async beforeDelete(task) {
             options.onExit?.();
             detach().catch(() => {}); // avoids an unhandled rejection; the promise is awaited below
-            await metrics.keepLast(id, pid);
+            await metrics.keepLast(id, task);
           },
           signal,
         }));
@@ -86,7 +88,7 @@ export async function removeContainer(
           owner: labels[LOG_OWNER_LABEL],
           isExpendable: EXPENDABLE_DISK_LABEL in labels,
         });
-      } else if (container !== undefined && decodeRecord(container)?.options.diskBytes !== undefined) {
+      } else if (record?.options.diskBytes !== undefined) {
         // Delete the container's disk image now, to free its space at once. If the snapshot cannot be looked
         // up, skip this: removing the snapshot below deletes the image too, or reports the error.
         await context.ownDisks.deleteImage(await findSnapshot(context, id, signal).catch(() => []) ?? []);
@@ -133,9 +135,10 @@ export async function retireContainer(
   await allDone([
     endTask(context, id, {
       stopSignal: record.stopSignal,
+      runtime: record.options.runtime.name,
       graceMs: 0,
       process: task,
-      beforeDelete: ({ pid }) => context.metrics.keepLast(id, pid),
+      beforeDelete: (ended) => context.metrics.keepLast(id, ended),
       signal,
     }),
     context.network.detach(id),

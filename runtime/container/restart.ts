@@ -9,7 +9,7 @@ import { allDone } from "../lib/async.ts";
 import { cannot } from "../lib/errors.ts";
 import { mergeEnv, type SpecMount } from "../oci/spec.ts";
 import { filesInMemory, hasDockerSocket, mountsOf } from "../volumes/container_mounts.ts";
-import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
+import { type EndedTask, type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
 import { killOrphanedProcesses } from "./orphaned_processes.ts";
 import { enterNetwork, ownAddress } from "./network_modes.ts";
 import {
@@ -184,9 +184,9 @@ class Restart {
   /** Ends and deletes the container's previous containerd task. */
   async #clear(process: Process | undefined, signal: AbortSignal): Promise<void> {
     const { id } = this.#container;
-    const { stopSignal } = this.#record;
-    const beforeDelete = ({ pid }: Process) => this.#context.metrics.keepLast(id, pid);
-    await endTask(this.#context, id, { process, stopSignal, graceMs: 0, beforeDelete, signal });
+    const { stopSignal, options: { runtime: { name: runtime } } } = this.#record;
+    const beforeDelete = (task: EndedTask) => this.#context.metrics.keepLast(id, task);
+    await endTask(this.#context, id, { process, stopSignal, runtime, graceMs: 0, beforeDelete, signal });
     // If containerd has no task for the container, orphaned processes of an earlier task may still run. Kill
     // them, or they would write to the same writable layer as the new task.
     if (process === undefined) await killOrphanedProcesses(this.#context, id, { isOurs: true });

@@ -2,16 +2,18 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { CreateTaskRequestSchema } from "../../proto/gen/containerd/services/tasks/v1/tasks_pb.ts";
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
+import { hasPlainTasks } from "../catalog/plans.ts";
 import { NO_TIMEOUT } from "../containerd/client.ts";
 import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
 import { retryWhileUnavailable } from "../containerd/retries.ts";
+import { libc } from "../deno/c_library.ts";
 import { sleep } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { cannot, isUncertain, RuntimeError } from "../lib/errors.ts";
 import { removeAll } from "../lib/files.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
 import { GUEST_SYNC_MS, type VirtualMachines } from "../vm/mod.ts";
-import { type EngineContext, findTask, isAlive } from "./context.ts";
+import { type EndedTask, type EngineContext, findTask, isAlive } from "./context.ts";
 import { awaitThaw, killIfFrozen } from "./frozen.ts";
 import { killOrphanedProcesses } from "./orphaned_processes.ts";
 import { isProcessOf } from "../kernel/processes.ts";
@@ -36,6 +38,9 @@ const MAX_WEIGHT = 10_000;
 
 /** Maximum time to wait for a process to exit after SIGKILL, in milliseconds. */
 export const KILL_TIMEOUT_MS = 10_000;
+
+/** Time after which the runtime repeats a direct SIGKILL, in milliseconds. The runtime also thaws a frozen cgroup. */
+const DIRECT_KILL_MS = 1_000;
 
 /** Maximum number of attempts to stop and delete a task. */
 const MAX_ROUNDS = 5;
@@ -79,10 +84,11 @@ export async function createTask(
 
 /** Starts a created task and returns its pid. In a virtual machine, waits until the guest has booted and runs the process. */
 export async function startTask(
-  { client, vms }: Pick<EngineContext, "client" | "vms">,
+  { client, vms, metrics }: Pick<EngineContext, "client" | "vms" | "metrics">,
   id: string,
   signal: AbortSignal,
 ): Promise<number> {
+  metrics.expectStart(id);
   const { pid } = await client.tasks.start({ containerId: id }, { signal, timeoutMs: TASK_TIMEOUT_MS });
   await vms.untilRunning(id, { pid, signal });
   return pid;
@@ -93,13 +99,15 @@ export interface EndTaskOptions {
   stopSignal: number;
   /** Time between the stop signal and SIGKILL, in milliseconds. Zero sends SIGKILL immediately. */
   graceMs: number;
+  /** Name of the container's runtime. Without it, every signal goes through containerd. */
+  runtime?: string;
   /** State of the containerd task that is to be stopped, if the caller has just read that state. */
   process?: Process;
   /**
    * Called after the process has exited and before its task is deleted. Not called if the process was never started. Must not
    * throw.
    */
-  beforeDelete?: (process: Process) => Promise<void>;
+  beforeDelete?: (task: EndedTask) => Promise<void>;
   signal?: AbortSignal;
 }
 
@@ -127,9 +135,12 @@ export async function endTask(context: TaskContext, id: string, options: EndTask
         await killOrphanedProcesses(context, id, { isOurs: true });
       } else if (process !== undefined) {
         wasStarted &&= process.status !== Status.CREATED;
-        if (isAlive(process)) await stopProcess(context, id, { ...options, process, killAtMs });
-        else context.io.exitCodes.set(id, process.exitStatus);
-        if (wasStarted) await options.beforeDelete?.(process);
+        let exitCode: number | undefined = process.exitStatus;
+        if (isAlive(process)) exitCode = await stopProcess(context, id, { ...options, process, killAtMs });
+        else context.io.exitCodes.set(id, exitCode);
+        if (wasStarted) {
+          await options.beforeDelete?.({ pid: process.pid, exitCode, runtime: options.runtime });
+        }
       }
       try {
         // Delete the task even if none was found. After a crash, containerd can still have the task's shim,
@@ -220,16 +231,22 @@ function setCpuWeight(namespace: string): void {
   }
 }
 
+/** Returns the process's exit code; undefined if the task is gone. */
 async function stopProcess(
   context: TaskContext,
   id: string,
   options: EndTaskOptions & { process: Process; killAtMs: number },
-): Promise<void> {
+): Promise<number | undefined> {
   const { process, signal } = options;
   const waiting = new AbortController();
   const exited = waitForExit(context, id, AbortSignal.any([waiting.signal, ...(signal ? [signal] : [])]));
   exited.catch(() => {}); // Avoid an unhandled rejection: if the shim dies, this promise can fail before it is awaited.
   const endsWithin = (ms: number) => settlesWithin(exited, ms, signal);
+  // A signal through containerd starts the runtime's program.
+  const sendDirectly = async (number: number) =>
+    hasPlainTasks(options.runtime) && await signalDirectly(id, { pid: process.pid, number });
+  const send = async (number: number) =>
+    await sendDirectly(number) || await kill(context, id, { number, signal });
   try {
     if (process.status === Status.PAUSED || process.status === Status.PAUSING) {
       // Resume a paused container before stopping it, because a frozen process receives no signals, not even
@@ -242,23 +259,25 @@ async function stopProcess(
     const graceMs = options.killAtMs - performance.now();
     const canHandle = process.status !== Status.CREATED && !context.vms.isSuspended(id);
     if (graceMs > 0 && canHandle && options.stopSignal !== SIGKILL) {
-      await kill(context, id, { number: options.stopSignal, signal });
-      if (await endsWithin(graceMs)) return;
+      await send(options.stopSignal);
+      if (await endsWithin(graceMs)) return await exited;
     }
-    if (await killIfFrozen(container) && await endsWithin(KILL_TIMEOUT_MS)) return;
+    if (await killIfFrozen(container) && await endsWithin(KILL_TIMEOUT_MS)) return await exited;
     const number = context.vms.prepareKill(id);
     if (number !== SIGKILL) {
-      await kill(context, id, { number, signal });
-      if (await endsWithin(GUEST_SYNC_MS + KILL_TIMEOUT_MS)) return;
+      await send(number);
+      if (await endsWithin(GUEST_SYNC_MS + KILL_TIMEOUT_MS)) return await exited;
       context.log.warn("a virtual machine does not shut down, killing it; unsynced writes are lost", { id });
     }
+    if (await sendDirectly(SIGKILL) && await endsWithin(DIRECT_KILL_MS)) return await exited;
     if (!await killIfFrozen(container)) await kill(context, id, { number: SIGKILL, signal });
-    if (await endsWithin(KILL_TIMEOUT_MS)) return;
+    if (await endsWithin(KILL_TIMEOUT_MS)) return await exited;
     context.log.warn("the runtime did not stop a container, killing its process directly", {
       id,
       pid: process.pid,
     });
-    if (await killDirectly(context, id, process.pid) && await endsWithin(KILL_TIMEOUT_MS)) return;
+    await signalDirectly(id, { pid: process.pid, number: SIGKILL });
+    if (await endsWithin(KILL_TIMEOUT_MS)) return await exited;
   } finally {
     waiting.abort();
     await exited.catch(() => {});
@@ -266,8 +285,13 @@ async function stopProcess(
   throw cannot(`stop container "${id}"`, "failed", `process ${process.pid} survives SIGKILL`);
 }
 
-async function waitForExit(context: TaskContext, id: string, signal: AbortSignal): Promise<void> {
-  await ignoreNotFound(context.client.tasks.wait({ containerId: id }, { timeoutMs: NO_TIMEOUT, signal }));
+async function waitForExit(
+  context: TaskContext,
+  id: string,
+  signal: AbortSignal,
+): Promise<number | undefined> {
+  const waiting = context.client.tasks.wait({ containerId: id }, { timeoutMs: NO_TIMEOUT, signal });
+  return (await ignoreNotFound(waiting))?.exitStatus;
 }
 
 async function kill(
@@ -290,21 +314,17 @@ async function tolerate(call: Promise<unknown>): Promise<void> {
 }
 
 /**
- * Sends SIGKILL directly to a process, bypassing the OCI runtime. If the process is not in the container's cgroup, does not kill it
- * and returns false.
+ * Sends a signal to a container's process, bypassing the OCI runtime. Returns false if the process is gone, or is not
+ * in the container's cgroup.
  */
-async function killDirectly(context: TaskContext, id: string, pid: number): Promise<boolean> {
-  try {
-    if (!await isProcessOf(id, pid)) return false;
-    Deno.kill(pid, "SIGKILL");
-    return true;
-  } catch (error) {
-    context.log.debug("the process is gone", { id, pid, error: String(error) });
-    return true;
-  }
+async function signalDirectly(
+  id: string,
+  { pid, number }: { pid: number; number: number },
+): Promise<boolean> {
+  return await isProcessOf(id, pid).catch(() => false) && libc.kill(pid, number) === 0;
 }
 
-async function settlesWithin(promise: Promise<void>, ms: number, signal?: AbortSignal): Promise<boolean> {
+async function settlesWithin(promise: Promise<unknown>, ms: number, signal?: AbortSignal): Promise<boolean> {
   const timer = new AbortController();
   const scope = AbortSignal.any([timer.signal, ...(signal ? [signal] : [])]);
   try {

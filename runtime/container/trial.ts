@@ -66,7 +66,7 @@ function trialContext(engine: EngineContext, chainId: string): EngineContext {
       writableVolumes: mounts.writableVolumes.bind(mounts),
       requireMounted: mounts.requireMounted.bind(mounts),
     },
-    metrics: { keepLast: () => Promise.resolve() },
+    metrics: { keepLast: () => Promise.resolve(), expectStart() {} },
   };
 }
 

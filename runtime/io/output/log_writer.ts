@@ -6,6 +6,7 @@
  * @module
  */
 
+import { existsSync } from "node:fs";
 import { cgroupEntries } from "../../containerd/shim_cgroup.ts";
 import { sleep } from "../../lib/async.ts";
 import { runCommand } from "../../lib/command.ts";
@@ -78,6 +79,7 @@ export async function startWriter(
  * removes `directory`. Also ends a writer whose container was never created. Idempotent.
  */
 export async function endWriter(directory: string): Promise<void> {
+  if (!existsSync(directory)) return;
   const endMs = performance.now() + END_TIMEOUT_MS;
   for (const path of Object.values(fifosIn(directory))) {
     if (!await exists(path)) continue;
