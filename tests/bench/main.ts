@@ -25,6 +25,7 @@ import { backupsBench } from "./scale/backups.ts";
 import { densityBench } from "./scale/density.ts";
 import { nodesBench } from "./scale/nodes.ts";
 import { weightBench } from "./scale/weight.ts";
+import { sandboxesBench } from "./sandboxes/mod.ts";
 import { sleepBench } from "./sleep.ts";
 import { spawnBench, spawnChangeBench } from "./spawn.ts";
 import { ingressBench } from "./failover/ingress.ts";
@@ -44,6 +45,7 @@ const BENCHES = {
   spawn: { title: "Spawn", run: () => spawnBench() },
   before: { title: "Spawn, compared with an earlier build", run: spawnChangeBench },
   agents: { title: "Requests, deploys and starts, compared with an earlier build", run: agentsBench },
+  sandboxes: { title: "Sandboxes, beside Docker and an earlier build", run: sandboxesBench },
   vm: { title: "Start of a microVM", run: vmBench },
   suspend: { title: "Sleep of a microVM", run: vmSleepBench },
   node: { title: "Node", run: nodeBench },

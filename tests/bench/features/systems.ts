@@ -1,5 +1,6 @@
 import { dirname } from "node:path";
 import { helperEnvironment } from "../../../runtime/lib/command.ts";
+import type { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { LiveCluster } from "../../e2e/support/live_cluster.ts";
 import { cgroupPids, cpuCgroupDir, cpuSecondsOf, removeCgroup } from "../../support/cgroup.ts";
 import { killAndWait } from "../../e2e/support/processes.ts";
@@ -18,6 +19,8 @@ export interface System {
   name: SystemName;
   /** Where clients run: the first node. */
   host: TestHost;
+  /** Hypercore's nodes; none for Docker. */
+  agents: readonly LiveAgent[];
   /** Directory for input and output. */
   dir: string;
   /** Variables of prelude.sh and of the system's command line. */
@@ -31,7 +34,7 @@ export interface System {
 type Cgroups = Record<"client" | "daemons" | "other", string>;
 
 /** What differs between Hypercore and Docker. `namespaces` are the parents of the containers' cgroups. */
-type Daemons = Pick<System, "host" | "env"> & { namespaces: string[] };
+type Daemons = Pick<System, "host" | "env" | "agents"> & { namespaces: string[] };
 
 /** Returns the executable of a system of Hypercore; undefined if none is given. */
 export function programOf(name: "hypercore" | "earlier"): string | undefined {
@@ -47,7 +50,7 @@ export async function startSystem(
   owned.defer(() => Deno.remove(dir, { recursive: true }));
   const cgroups = { client: newCgroup(owned), daemons: newCgroup(owned), other: newCgroup(owned) };
   const wrapper = entering(cgroups.daemons);
-  const { host, env, namespaces } = name === "docker"
+  const { host, agents, env, namespaces } = name === "docker"
     ? await startDocker(owned, wrapper)
     : await startNodes(owned, { wrapper, nodes, program: programOf(name)! });
   if (hasBuilder) {
@@ -64,6 +67,7 @@ export async function startSystem(
   return {
     name,
     host,
+    agents,
     dir,
     env: { ...env, SYSTEM: name, IMAGE, BROWSER_PORT: `${BROWSER_PORT}` },
     cgroups,
@@ -99,6 +103,7 @@ async function startNodes(
   const [first] = agents;
   return {
     host: first.host,
+    agents,
     env: first.cliEnv({ PROGRAM: program, TOKEN: first.token, STATE_DIR: first.stateDir, CONSENT: "--yes" }),
     namespaces: agents.map(({ namespace }) => namespace),
   };
@@ -108,7 +113,12 @@ async function startDocker(owned: AsyncDisposableStack, wrapper: string[]): Prom
   const host = owned.use(await TestHost.create());
   const engine = owned.use(await TestDocker.start(host, { wrapper }));
   await engine.load(busyboxImage(), IMAGE);
-  return { host, env: { ...engine.cliEnv, PROGRAM: engine.program }, namespaces: [engine.namespace] };
+  return {
+    host,
+    agents: [],
+    env: { ...engine.cliEnv, PROGRAM: engine.program },
+    namespaces: [engine.namespace],
+  };
 }
 
 function newCgroup(owned: AsyncDisposableStack): string {
