@@ -150,6 +150,7 @@ export async function checkSandbox(helper: Helper): Promise<void> {
     { stdout: "hi 1 / \n", stderr: "no\n", exitCode: 3, isTimedOut: false },
   );
   assert.equal((await runScript(helper, "busybox ls /proc/$$/fd; true")).stdout, "0\n1\n2\n");
+  assert.equal((await runScript(helper, "busybox ls -A /dev/shm")).stdout, "");
   const terminal = { columns: 91, rows: 17 };
   assert.equal((await runScript(helper, "busybox stty size", { terminal })).stdout, "17 91\r\n");
   const data = randomBytes(3 << 20);

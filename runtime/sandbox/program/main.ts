@@ -6,7 +6,7 @@ import { Call, decodeJson, encodeJson, HELPER_VERSION, type Request } from "../c
 import { encodeFrame, type Frame, FrameDecoder, MAX_REQUEST_BYTES } from "../frames.ts";
 import { readFile, writeFile } from "./files.ts";
 import { Processes } from "./processes.ts";
-import { checked, makePipe, Pipe, Poller, systemError } from "./system.ts";
+import { checked, cString, libc, makePipe, Pipe, Poller, systemError } from "./system.ts";
 
 const poller = new Poller();
 const processes = new Processes(poller);
@@ -17,6 +17,7 @@ const [[input], [, output]] = [makePipe(), makePipe()];
 
 Deno.addSignalListener("SIGCHLD", () => processes.reap());
 void poller.run();
+await warmUp();
 void listen(new Pipe(input, poller), new Pipe(output, poller));
 await listen(new Pipe(0, poller), new Pipe(1, poller));
 for (const callId of calls.keys()) close(callId);
@@ -41,6 +42,22 @@ async function listen(from: Pipe, to: Pipe): Promise<void> {
       else calls.get(frame.callId)?.accept(frame);
     }
   }
+}
+
+/** Serves the common calls once for nobody. Compiling their code would otherwise triple the time of a client's first steps. */
+async function warmUp(): Promise<void> {
+  const path = `/dev/shm/.${crypto.randomUUID()}`;
+  const requests: Request[] = [
+    { method: "start", command: { args: [Deno.execPath(), "--version"] } },
+    { method: "writeFile", path },
+    { method: "readFile", path },
+  ];
+  for (const request of requests) {
+    const call = new Call(0, () => Promise.resolve());
+    for (const kind of ["data", "end"] as const) call.accept({ kind, callId: 0, payload: Uint8Array.of(0) });
+    await serve(call, request);
+  }
+  libc.unlink(cString(path));
 }
 
 function close(callId: number): void {

@@ -1,4 +1,5 @@
 import { INHERITED_PREFIX } from "../../contract/helper.ts";
+import { LIGHT_TIMERS } from "../../deno/light_timers.ts";
 import type { WindowSize } from "../../engine.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import { type Call, type Command, encodeJson, MAX_MESSAGE_BYTES, MAX_PROCESSES } from "../calls.ts";
@@ -11,6 +12,8 @@ const DRAIN_IDLE_MS = 100;
 const MAX_DRAIN_BYTES = 2 << 20;
 const READ_BYTES = 64 << 10;
 const SIGKILL = 9, WNOHANG = 1;
+
+const { setTimeout, clearTimeout } = LIGHT_TIMERS;
 
 interface Exit {
   exitCode: number;
