@@ -87,6 +87,11 @@ export interface ContainerEngine extends AsyncDisposable {
   /** Stops a container (stop signal, SIGKILL after `graceMs`) without removing it. It can be restarted. */
   end(id: string, options: { graceMs: number; signal?: AbortSignal }): Promise<void>;
   /**
+   * Sends SIGKILL to a container's main process, and does not wait for its exit. It calls neither containerd nor
+   * the runtime, so it is fast. Returns false if the process is gone, or if only the runtime can kill it, as with gVisor.
+   */
+  kill(container: Pick<ContainerInfo, "id" | "pid" | "runtime">): Promise<boolean>;
+  /**
    * Releases the task and network of a container whose process has exited. The container keeps its log, files
    * and record and can be restarted. Idempotent. Throws `precondition` while the process runs.
    */

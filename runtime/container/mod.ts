@@ -35,7 +35,7 @@ import type {
 } from "../engine.ts";
 import { LOG_OWNER_LABEL, type LogOwner } from "../contract/logs.ts";
 import { DEFAULT_RUNTIME } from "../catalog/mod.ts";
-import { CRUN_RUNTIME } from "../catalog/plans.ts";
+import { CRUN_RUNTIME, hasPlainTasks } from "../catalog/plans.ts";
 import { openDirectPipes } from "../io/direct_pipes.ts";
 import { OpenFileCache } from "../kernel/open_file_cache.ts";
 import { freeKeptDisks, removeKeptDisks } from "./kept_disks.ts";
@@ -85,7 +85,7 @@ import { removeContainer, retireContainer } from "./remove.ts";
 import { isListening } from "./listeners.ts";
 import { changeSources, replacedMounts } from "./mount_sources.ts";
 import { restartContainer } from "./restart.ts";
-import { endTask, SIGKILL, startTask } from "./task.ts";
+import { endTask, SIGKILL, signalDirectly, startTask } from "./task.ts";
 import { runTrial } from "./trial.ts";
 import { measureContainers } from "./usage.ts";
 
@@ -209,6 +209,10 @@ export class ContainerdEngine implements ContainerEngine {
         signal,
       });
     });
+  }
+
+  async kill({ id, pid, runtime }: Pick<ContainerInfo, "id" | "pid" | "runtime">): Promise<boolean> {
+    return hasPlainTasks(runtime) && await signalDirectly(id, { pid, number: SIGKILL });
   }
 
   retire(id: string, options: { signal?: AbortSignal } = {}): Promise<void> {

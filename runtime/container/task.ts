@@ -317,7 +317,7 @@ async function tolerate(call: Promise<unknown>): Promise<void> {
  * Sends a signal to a container's process, bypassing the OCI runtime. Returns false if the process is gone, or is not
  * in the container's cgroup.
  */
-async function signalDirectly(
+export async function signalDirectly(
   id: string,
   { pid, number }: { pid: number; number: number },
 ): Promise<boolean> {

@@ -275,6 +275,13 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     });
   }
 
+  kill({ id, pid }: Pick<ContainerInfo, "id" | "pid">): Promise<boolean> {
+    const { info } = this.#entry("kill", id);
+    const isRunning = info.status === "running" && info.pid === pid;
+    if (isRunning) this.exit(id, 137);
+    return Promise.resolve(isRunning);
+  }
+
   retire(id: string, options: { signal?: AbortSignal } = {}): Promise<void> {
     return this.#lock.run(id, async () => {
       await this.#begin("retire", id, options.signal);

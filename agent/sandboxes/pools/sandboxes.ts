@@ -1,3 +1,4 @@
+import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { nextTurn, untilAborted } from "../../../runtime/lib/async.ts";
 import { cannot, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
@@ -26,6 +27,7 @@ export interface SandboxesOptions {
   /** The sandboxes of the previous agent process. */
   adopted: readonly Sandbox[];
   files: ClaimFiles;
+  engine: Pick<ContainerEngine, "kill">;
   manager: Pick<WorkloadManager, "find" | "stop">;
   core: Pick<ClusterCore, "list">;
   /** Returns a pool with this node's share of it. Throws if this node hands out no members of the pool. */
@@ -90,13 +92,14 @@ export class Sandboxes {
     return [...this.#claimed.keys()].flatMap((id) => this.find(id) ?? []);
   }
 
-  /** Kills a sandbox, and removes it in the background. Throws `not-found`. */
+  /** Kills a sandbox, and removes it in the background. Waits for the removal if only that can kill it. Throws `not-found`. */
   async delete(id: string): Promise<void> {
     const { workload } = this.find(id) ?? {};
     if (workload === undefined) throw cannot(`delete sandbox "${id}"`, "not-found", "it does not exist");
     this.#forget(id);
+    const isKilled = workload.container !== undefined && await this.#options.engine.kill(workload.container);
     const removed = this.#remove(workload);
-    if (this.#removals > MAX_REMOVALS) await removed;
+    if (!isKilled || this.#removals > MAX_REMOVALS) await removed;
   }
 
   /** Returns the number of a pool's ready members on each live node that has any of its members, by node id. */
