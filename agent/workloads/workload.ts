@@ -191,6 +191,8 @@ export class Workload {
   isBooting = false;
   /** When a client claimed this member of a pool, in milliseconds since the epoch. Set by agent/sandboxes/. */
   claimedAtMs?: number;
+  /** When a client's delete killed this sandbox. Its removal can follow much later, and is not billed. */
+  killedAtMs?: number;
   /** Whether this member of a pool has become ready for a claim. */
   wasReady = false;
   /** Number of consecutive failed stops. */

@@ -71,6 +71,7 @@ export type ProofObservation =
 interface Tracked {
   log?: ProofLog;
   run?: RunInfo;
+  workload?: Workload;
   /**
    * Monotonic time of the workload's newest proof, in milliseconds. Absent until this agent process has
    * written a proof.
@@ -335,9 +336,14 @@ export class ProofRecorder implements AsyncDisposable {
     const run = proofEvent.run ?? tracked.run ?? (tail && runOf(tail));
     if (run === undefined) return; // The workload never ran, so there is nothing to record.
     tracked.run = run;
+    tracked.workload = workload ?? tracked.workload;
     const { measured, measuredMs, atMs } = await (proofEvent.early ?? this.#measure(run, kind));
     // The values of a suspended virtual machine are final until it resumes, so its sleep is not counted as usage.
-    const metrics = measured && proofEvent.isSuspended ? { ...measured, isLast: true } : measured;
+    const metrics = measured && {
+      ...measured,
+      isLast: measured.isLast || proofEvent.isSuspended === true,
+      atMs: Math.min(measured.atMs, tracked.workload?.killedAtMs ?? Infinity),
+    };
     const sinceLastMs = tracked.lastMs === undefined ? undefined : measuredMs - tracked.lastMs;
     const body = nextBody(run, { kind, nowMs: atMs, sinceLastMs, endedAtMs, exitCode, metrics }, tail);
     const spec = tail === undefined && { spec: workload && specObject(workload.spec) };

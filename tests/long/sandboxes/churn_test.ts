@@ -19,7 +19,7 @@ const WORKERS = 16;
 const LIFE_MS = 4_000;
 const WORK = "dd if=/dev/zero bs=1M count=16 2>/dev/null | sha256sum";
 /** Directories and files that have their own limits of size or age. */
-const BOUNDED = /^\/(logs|proofs|usage)\/|^\/audit/;
+const BOUNDED = /^\/(logs|ended-logs|proofs|usage)\/|^\/audit/;
 
 /** Returns the CPU time that the kernel has counted for a container, in seconds. */
 function cpuSecondsOf({ namespace }: LiveAgent, id: string): number {
