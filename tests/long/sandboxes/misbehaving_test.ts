@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { serve } from "../../../runtime/network/testing.ts";
-import { LiveCluster, step } from "../../e2e/support/live_cluster.ts";
+import { LiveCluster } from "../../e2e/support/live_cluster.ts";
 import { agentPid, rssMiB } from "../../e2e/support/residue.ts";
 import { TestLan } from "../../support/lan.ts";
 import { resultOf, type SandboxClient, workloadOf } from "../../support/sandbox_client.ts";
@@ -39,7 +39,7 @@ Deno.test("100 sandboxes on three nodes get right results while one misbehaves",
         : undefined;
     });
   const placed = [];
-  for (const id of ids) placed.push({ id, ...await inspect(id) });
+  for (const id of ids) placed.push({ ...await inspect(id), id });
   assert.equal(new Set(placed.map(({ node }) => node)).size, 3);
 
   // The misbehaving sandbox is on n1, and is called both through its own node and through another.
@@ -59,7 +59,7 @@ Deno.test("100 sandboxes on three nodes get right results while one misbehaves",
   using _meter = { [Symbol.dispose]: () => clearInterval(meter) };
   /** Runs a step while all other sandboxes work. */
   const beside = (name: string, misbehave: () => Promise<void>) =>
-    step(t, name, async () => {
+    t.step(name, async () => {
       let isOver = false;
       const results = await Promise.allSettled([
         misbehave().finally(() => isOver = true),
@@ -138,10 +138,9 @@ Deno.test("100 sandboxes on three nodes get right results while one misbehaves",
     }
   });
 
-  await step(t, "the agents' memory has stayed bounded", () => {
+  await t.step("the agents' memory has stayed bounded", () => {
     console.log(`${rounds} rounds; MiB before: ${before.map(Math.round)}; at most: ${peaks.map(Math.round)}`);
     for (const [at, peak] of peaks.entries()) assert(peak - before[at] < MAX_GROWTH_MIB, agents[at].name);
-    return Promise.resolve();
   });
   assert.deepEqual(await clients[2].list(), ids.toSorted());
   await Promise.all(ids.map((id, at) => clients[at % 3].delete(id)));
