@@ -5,6 +5,7 @@ import { existsSync } from "node:fs";
 import { MAX_OPEN_CALLS } from "../../agent/api/call_limits.ts";
 import { MAX_COLLECTED_BYTES } from "../../agent/api/http/command_outputs.ts";
 import { MAX_GROUP_SIZE } from "../../agent/api/http/v1.ts";
+import { MAX_FORWARDED_CALLS } from "../../agent/sandboxes/calls/cluster_sandboxes.ts";
 import type { LocalResponse } from "../support/local_request.ts";
 import { SandboxClient, workloadOf } from "../support/sandbox_client.ts";
 import { until } from "../support/until.ts";
@@ -34,10 +35,10 @@ Deno.test("/v1 serves sandboxes through every node", async (t) => {
     const { token } = await call("TokenService/Create", { name, role: "operate", ...fields });
     return nodes.map(({ running }) => SandboxClient.at(running.httpAddress, token));
   };
-  const createPool = (name: string, fields: object = {}) =>
+  const createPool = (name: string) =>
     call("PoolService/Create", {
       size: 1,
-      request: { name, imageRef: "web:1", memory: 16, milliCpus: 10, runtime: { name: "runc" }, ...fields },
+      request: { name, imageRef: "web:1", memory: 16, milliCpus: 10, runtime: { name: "runc" } },
     });
   // All sandboxes run on n2, so `far` is served through another node.
   await call("ClusterAdminService/Cordon", { node: "n1", cordoned: true });
@@ -161,27 +162,54 @@ Deno.test("/v1 serves sandboxes through every node", async (t) => {
     },
   );
 
-  await t.step("steps do not use up a token's open calls, and end with a suspension", async () => {
-    // An upload whose body has not arrived is an open step without a process.
-    const ids = await near.createGroup("default", 4);
-    await using sockets = new AsyncDisposableStack();
-    for (let at = 0; at < MAX_OPEN_CALLS; at++) {
-      const socket = sockets.use(await Deno.connect({ port: n2.running.httpAddress.port }));
-      const head = `PUT /v1/vms/${ids[at % 4]}/files?path=${dir}/held HTTP/1.1\r\nHost: localhost\r\n`;
-      await socket.write(
-        new TextEncoder().encode(`${head}Authorization: Bearer ${near.token}\r\nContent-Length: 1\r\n\r\n`),
-      );
+  await t.step("a download whose sandbox is deleted does not look complete", async () => {
+    Deno.writeTextFileSync(`${dir}/pid`, "");
+    Deno.truncateSync(`${dir}/pid`, 1 << 30);
+    for (const { running } of nodes) {
+      const id = await far.create("default");
+      const url = `http://127.0.0.1:${running.httpAddress.port}/v1/vms/${id}/files?path=${dir}/pid`;
+      const response = await fetch(url, { headers: { authorization: `Bearer ${far.token}` } });
+      assert.equal(response.status, 200);
+      await far.delete(id);
+      await assert.rejects(response.bytes());
     }
-    await until("all uploads have begun", () => [...Deno.readDirSync(dir)].length >= MAX_OPEN_CALLS + 2);
-    assert.equal((await near.list()).length, 5);
-    assert.equal((await near.run(id, "true")).exitCode, 0);
-    await sockets.disposeAsync();
-    const running = far.tryRun(id, `echo $$ >${dir}/suspended; exec sleep 600`);
-    await until("the command runs", () => existsSync(`${dir}/suspended`));
-    await call("TokenService/Update", { name: "acme", isSuspended: true });
-    assert.notEqual((await running).status, 200);
-    assertError(await far.request("POST /v1/vms"), /^403 .*suspended/);
   });
+
+  await t.step("only an administrator claims from a pool with host privileges", async () => {
+    const { records } = n1.running.pools;
+    const [pool] = records.list();
+    await records.put({ ...pool, name: "acme-root", request: { ...pool.request, privileged: true } });
+    assertError(await far.request("POST /v1/vms", { restore_pool: "root" }), /^403 .*the role admin/);
+  });
+
+  await t.step(
+    "steps have a limit of their own besides a token's open calls, and end with a suspension",
+    async () => {
+      const share = Math.ceil(0.8 * MAX_FORWARDED_CALLS);
+      assert(share > MAX_OPEN_CALLS);
+      // An upload whose body has not arrived is an open step without a process.
+      const ids = await near.createGroup("default", 4);
+      await using sockets = new AsyncDisposableStack();
+      for (let at = 0; at < share; at++) {
+        const socket = sockets.use(await Deno.connect({ port: n1.running.httpAddress.port }));
+        const head = `PUT /v1/vms/${ids[at % 4]}/files?path=${dir}/held HTTP/1.1\r\nHost: localhost\r\n`;
+        await socket.write(
+          new TextEncoder().encode(`${head}Authorization: Bearer ${near.token}\r\nContent-Length: 1\r\n\r\n`),
+        );
+      }
+      await until("all uploads have begun", () => [...Deno.readDirSync(dir)].length >= share + 2);
+      assertError(await far.tryRun(id, "true"), /^429 .*calls through this node/);
+      assert.equal((await far.list()).length, 5);
+      assert.equal((await near.run(id, "true")).exitCode, 0);
+      await sockets.disposeAsync();
+      await until("the uploads have ended", async () => (await far.tryRun(id, "true")).status === 200);
+      const running = far.tryRun(id, `echo $$ >${dir}/suspended; exec sleep 600`);
+      await until("the command runs", () => existsSync(`${dir}/suspended`));
+      await call("TokenService/Update", { name: "acme", isSuspended: true });
+      assert.notEqual((await running).status, 200);
+      assertError(await far.request("POST /v1/vms"), /^403 .*suspended/);
+    },
+  );
 
   await t.step("the audit log names pools, but neither sandboxes nor their secrets", async () => {
     const { entries } = await call("AuditService/Read", {});

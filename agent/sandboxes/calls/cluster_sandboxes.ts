@@ -22,6 +22,8 @@ import {
 export const MAX_FORWARDED_CALLS = PEER_LIMITS.streamsPerConnection;
 /** Deadline of the calls that another node answers from its memory, in milliseconds. */
 const ANSWER_MS = 5_000;
+/** Deadline of a delete, which waits for its removal if the node has a backlog, in milliseconds. */
+const DELETE_MS = 120_000;
 
 /** A client's call. */
 export interface SandboxCall {
@@ -138,7 +140,7 @@ export class ClusterSandboxes {
         using node = connect();
         await node.service.writeFile(requests(), { signal, headers });
       },
-      delete: async () => void await this.#lookup(nodeId).delete(target, { headers }),
+      delete: async () => void await this.#lookup(nodeId).delete(target, { headers, timeoutMs: DELETE_MS }),
     };
   }
 

@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { serve } from "../../../runtime/network/testing.ts";
+import { collectedHeap } from "../../bench/support/agent.ts";
+import type { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { LiveCluster } from "../../e2e/support/live_cluster.ts";
 import { agentPid, rssMiB } from "../../e2e/support/residue.ts";
 import { TestLan } from "../../support/lan.ts";
@@ -9,8 +11,15 @@ import { until } from "../../support/until.ts";
 import { fillPool, POOL, tenantOf } from "./setup.ts";
 
 const SANDBOXES = 100;
-/** How much an agent may grow while a sandbox sends it several times as much, in MiB. */
-const MAX_GROWTH_MIB = 150;
+/** How much more an agent may retain after the test, in MiB. */
+const MAX_GROWTH_MIB = 32;
+/** How much larger than the others an agent may get while a sandbox sends it twice as much, in MiB. */
+const MAX_EXCESS_MIB = 100;
+
+async function retainedMiB(agent: LiveAgent): Promise<number> {
+  const { heapUsed, external } = await collectedHeap(agent);
+  return (heapUsed + external) / 2 ** 20;
+}
 
 /** Gives a sandbox new input, and checks what it computes from that and from its earlier input. */
 async function work(client: SandboxClient, { id, round }: { id: string; round: number }): Promise<void> {
@@ -25,7 +34,7 @@ async function work(client: SandboxClient, { id, round }: { id: string; round: n
 }
 
 Deno.test("100 sandboxes on three nodes get right results while one misbehaves", async (t) => {
-  await using cluster = await LiveCluster.start(3, { spareHosts: 1 });
+  await using cluster = await LiveCluster.start(3, { spareHosts: 1, inspector: true });
   const { agents } = cluster;
   const clients = await tenantOf(agents);
   await fillPool(agents, { size: 4, flags: ["--pids-limit", "64"] });
@@ -53,8 +62,8 @@ Deno.test("100 sandboxes on three nodes get right results while one misbehaves",
   };
   await round();
   const pids = agents.map(agentPid);
-  const before = pids.map(rssMiB);
-  let peaks = before;
+  const before = await Promise.all(agents.map(retainedMiB));
+  let peaks = pids.map(rssMiB);
   const meter = setInterval(() => peaks = pids.map((pid, at) => Math.max(peaks[at], rssMiB(pid))), 100);
   using _meter = { [Symbol.dispose]: () => clearInterval(meter) };
   /** Runs a step while all other sandboxes work. */
@@ -130,17 +139,23 @@ Deno.test("100 sandboxes on three nodes get right results while one misbehaves",
   });
 
   await beside("it writes junk to its helper's pipe", async () => {
-    for (const [at, source] of ["/dev/urandom", "/dev/zero", "/bin/busybox", "/dev/zero"].entries()) {
-      const script = `head -c 500000000 ${source} >/proc/$PPID/fd/1`;
+    for (const [at, source] of ["/dev/urandom", "/dev/zero", "/bin/busybox", "/dev/urandom"].entries()) {
+      const script = `head -c ${2 * MAX_EXCESS_MIB << 20} ${source} >/proc/$PPID/fd/1`;
       const { status, text } = await clients[at % 2].tryRun(bad.id, script);
-      assert.equal(status, 503, `${source}: ${text}`);
+      // Zeros are padding, which the agent reads and drops.
+      assert.equal(status, source === "/dev/zero" ? 200 : 503, `${source}: ${text}`);
       await recovers();
     }
   });
 
-  await t.step("the agents' memory has stayed bounded", () => {
-    console.log(`${rounds} rounds; MiB before: ${before.map(Math.round)}; at most: ${peaks.map(Math.round)}`);
-    for (const [at, peak] of peaks.entries()) assert(peak - before[at] < MAX_GROWTH_MIB, agents[at].name);
+  await t.step("the agents' memory has stayed bounded", async () => {
+    const after = await Promise.all(agents.map(retainedMiB));
+    console.log({ rounds, peaks, before, after });
+    for (const [at, { name }] of agents.entries()) {
+      assert(after[at] < before[at] + MAX_GROWTH_MIB, name);
+      // n3 does the same work as the others, but nothing for the misbehaving sandbox.
+      assert(peaks[at] < peaks[2] + MAX_EXCESS_MIB, name);
+    }
   });
   assert.deepEqual(await clients[2].list(), ids.toSorted());
   await Promise.all(ids.map((id, at) => clients[at % 3].delete(id)));

@@ -1,0 +1,21 @@
+import { MAX_COLLECTED_BYTES, MAX_HELD_OUTPUT_BYTES } from "../../agent/api/http/command_outputs.ts";
+import { MAX_GROUP_SIZE } from "../../agent/api/http/v1.ts";
+import { MAX_FORWARDED_CALLS } from "../../agent/sandboxes/calls/cluster_sandboxes.ts";
+import { MAX_FILE_BYTES } from "../../runtime/contract/file_access.ts";
+import { MAX_CALLS } from "../../runtime/sandbox/connection.ts";
+import { MAX_REQUEST_BYTES } from "../../runtime/sandbox/frames.ts";
+import type { Limit } from "./limit.ts";
+
+export const SANDBOX_LIMITS: Limit[] = [
+  { what: "sandboxes in a group", value: MAX_GROUP_SIZE },
+  { what: "open commands and file transfers", value: MAX_CALLS },
+  { what: "open calls through one node to the sandboxes of one other node", value: MAX_FORWARDED_CALLS },
+  { what: "a command's arguments", value: MAX_REQUEST_BYTES, unit: "bytes" },
+  {
+    what: "a command's `stderr`, and its `stdout` without a stream",
+    value: MAX_COLLECTED_BYTES,
+    unit: "bytes",
+  },
+  { what: "such output that a node holds for all commands", value: MAX_HELD_OUTPUT_BYTES, unit: "bytes" },
+  { what: "an uploaded file", value: MAX_FILE_BYTES, unit: "bytes" },
+];
