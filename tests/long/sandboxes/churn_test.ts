@@ -65,7 +65,7 @@ Deno.test(`after ${SANDBOXES} sandboxes, a node is as before, and the bill match
     await client.write(id, "/tmp/job.sh", WORK);
     assert.equal((await client.run(id, "sh /tmp/job.sh >/tmp/result")).exitCode, 0);
     assert.match(await client.read(id, "/tmp/result"), /^080acf35/);
-    await sleep(claimedMs + LIFE_MS - performance.now());
+    await sleep(Math.max(0, claimedMs + LIFE_MS - performance.now()));
     work.cpuSeconds += cpuSecondsOf(agent, workloadOf(id)) - cpuSeconds;
     work.runningSeconds += (performance.now() - claimedMs) / 1_000;
     await client.delete(id);
