@@ -45,10 +45,10 @@ switch (name) {
     const data = new Uint8Array(100 << 20).map((_, at) => at % 251);
     const { id } = await ours("POST /v1/vms", { restore_pool: "large" }).then(parse);
     const request = { image_ref: image, args: ["sleep", "inf"], cores: 1, memory: 64, disk_bytes: 1 << 30 };
-    const plain = await ours("POST /spawn", request).then(parse);
+    await ours("POST /spawn", { ...request, name: "plain" });
     await takeTurns({
       large: () => transfers(`/v1/vms/${id}/files?path=/tmp/f`, data),
-      files: () => transfers(`/files?id=${plain.id}&path=/tmp/f`, data),
+      files: () => transfers(`/files?id=plain&path=/tmp/f`, data),
     });
     break;
   }
