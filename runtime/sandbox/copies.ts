@@ -15,6 +15,8 @@ import { librariesOf } from "../vm/programs.ts";
 const SCRIPT = "sandbox_helper.js";
 /** Name of the file in which a copy says how it is started. An upgraded agent can thus restart an older helper. */
 const LAUNCH_FILE = "launch.json";
+/** The directory of a copy is named by a hash of its files' versions, once it is complete. */
+const COPY_NAME = /^([0-9a-f]{16}|draft)$/;
 
 /**
  * Deno's arguments for the helper. A small young generation and a single thread of V8 save memory and processes, which
@@ -74,8 +76,8 @@ export class HelperCopies {
   /** Removes the copies of earlier agents that no container mounts. `allMounts` is called only if there are such copies. */
   collectGarbage(allMounts: () => Promise<SpecMount[]>): Promise<void> {
     return this.#lock.run(async () => {
-      const others = (await directories(this.#root)).map((name) => `${this.#root}/${name}`)
-        .filter((copy) => copy !== this.#current);
+      const names = (await directories(this.#root)).filter((name) => COPY_NAME.test(name));
+      const others = names.map((name) => `${this.#root}/${name}`).filter((copy) => copy !== this.#current);
       const used = others.length === 0 ? [] : this.#mountedBy(await allMounts());
       for (const copy of others.filter((each) => !used.includes(each))) {
         // A copy must not keep its name while it is incomplete.

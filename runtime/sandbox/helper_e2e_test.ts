@@ -52,12 +52,15 @@ Deno.test("the helper serves containers that have only BusyBox, and outlives the
       await runtime.engine.remove("b", { graceMs: 0 });
     });
   }
-  // As if an earlier release had left a copy that no container uses.
-  await Deno.mkdir(`${copies}/unused/files`, { recursive: true });
+  // As if an earlier release had left a copy that no container uses, and somebody else a directory.
+  const [used] = await directories(copies);
+  for (const name of ["0123456789abcdef", "foreign"]) {
+    await Deno.mkdir(`${copies}/${name}/files`, { recursive: true });
+  }
   await using runtime = await site.open();
   using helpers = new Helpers(runtime.engine);
   await runtime.engine.collectGarbage();
-  assert.equal((await directories(copies)).length, 1);
+  assert.deepEqual((await directories(copies)).sort(), [used, "foreign"].sort());
   const helper = helpers.of("a");
   using process = await helper.connect(pid, signal);
   await helper.writeInput(pid, { data: [Uint8Array.of(120)], closes: true, signal });
@@ -70,5 +73,5 @@ Deno.test("the helper serves containers that have only BusyBox, and outlives the
   await runtime.engine.remove("a", { graceMs: 0 });
   await assert.rejects(helper.list(signal), ({ code }) => code === "not-found" || code === "unavailable");
   await runtime.engine.collectGarbage();
-  assert.deepEqual(await directories(copies), []);
+  assert.deepEqual(await directories(copies), ["foreign"]);
 });
