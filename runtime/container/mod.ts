@@ -37,6 +37,7 @@ import { LOG_OWNER_LABEL, type LogOwner } from "../contract/logs.ts";
 import { DEFAULT_RUNTIME } from "../catalog/mod.ts";
 import { CRUN_RUNTIME, hasPlainTasks } from "../catalog/plans.ts";
 import { openDirectPipes } from "../io/direct_pipes.ts";
+import { namesIn } from "../io/io_error.ts";
 import { OpenFileCache } from "../kernel/open_file_cache.ts";
 import { freeKeptDisks, removeKeptDisks } from "./kept_disks.ts";
 import { ContainerFiles } from "./files/mod.ts";
@@ -459,7 +460,7 @@ export class ContainerdEngine implements ContainerEngine {
   }
 
   async openHelper(id: string, signal: AbortSignal): Promise<HelperSession> {
-    const { helperCopies, io } = this.#context;
+    const { helperCopies, io, timeSlices } = this.#context;
     const target = await this.#execTarget(id, signal);
     const launch = await helperCopies.launch(storedMounts(target.container));
     if (launch === undefined) throw cannot(`exec in container "${id}"`, "precondition", "it has no helper");
@@ -469,7 +470,12 @@ export class ContainerdEngine implements ContainerEngine {
       target,
     );
     if ([DEFAULT_RUNTIME, CRUN_RUNTIME].includes(target.record.options.runtime.name)) {
-      session.openPipes = (fds) => openDirectPipes({ id, pid: session.pid }, fds);
+      const { pid } = session;
+      session.openPipes = async (fds) => {
+        // The helper responds to requests. It has all of its threads by now.
+        for (const thread of namesIn(`/proc/${pid}/task`)) timeSlices.shorten(Number(thread));
+        return await openDirectPipes({ id, pid }, fds);
+      };
     }
     return session;
   }
