@@ -97,7 +97,7 @@ class Process {
     // A child that keeps the pipes open must not delay the end. The pumps go on, so that its writes do not fail.
     do {
       const idle = Promise.withResolvers<void>();
-      const timer = setTimeout(idle.resolve, DRAIN_IDLE_MS);
+      const timer = setTimeout(() => idle.resolve(), DRAIN_IDLE_MS);
       await Promise.race([pumps, idle.promise]);
       clearTimeout(timer);
     } while (
