@@ -1,4 +1,4 @@
-import { cannot } from "../../../runtime/lib/errors.ts";
+import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { unlessMissing } from "../../../runtime/lib/files.ts";
 import { DEFAULT_LIFE_MS, MAX_LIFE_MS } from "../../scheduling/pools/pool_request.ts";
 import { inRange } from "../../spec/invalid.ts";
@@ -48,7 +48,10 @@ export class ClaimFiles {
     this.#dir = `${stateDir}/claims`;
   }
 
-  /** Returns the claims by workload id. A file that a killed agent has left incomplete has no claim. */
+  /**
+   * Returns the claims by workload id. A file that a killed agent has left incomplete has no claim. Throws if a
+   * file cannot be read, because a sandbox without a claim is removed.
+   */
   load(): Map<string, Claim | undefined> {
     Deno.mkdirSync(this.#dir, { recursive: true, mode: 0o700 });
     return new Map(Array.from(Deno.readDirSync(this.#dir), ({ name }) => [name, this.#read(name)]));
@@ -63,11 +66,21 @@ export class ClaimFiles {
   }
 
   #read(id: string): Claim | undefined {
+    const text = this.#text(`${this.#dir}/${id}`);
     try {
-      const claim: Claim = JSON.parse(Deno.readTextFileSync(`${this.#dir}/${id}`));
+      const claim: Claim = JSON.parse(text);
       return [claim.claimedAtMs, claim.expiresAtMs].every(Number.isSafeInteger) ? claim : undefined;
     } catch {
       return undefined;
+    }
+  }
+
+  #text(path: string): string {
+    try {
+      return Deno.readTextFileSync(path);
+    } catch (cause) {
+      const reason = `${reasonOf(cause)}; start the agent again, or delete the file to give up its sandbox`;
+      throw cannot(`read claim file "${path}"`, "failed", reason, { cause });
     }
   }
 }
