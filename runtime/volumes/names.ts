@@ -22,7 +22,15 @@ export function isVolumeName(text: string): boolean {
 
 /** Returns the application or scope to which a volume, network or secret belongs by its name: the part before the first `_` or `.`. */
 export function ownerByName(name: string): string {
-  return name.split(/[_.]/)[0];
+  return unlikeMember(name.split(/[_.]/)[0]);
+}
+
+/**
+ * Appends a hyphen to an owner that reads like a pool's member, `POOL--ID`. A member belongs to the scopes of its
+ * pool, whereas a volume, secret or image with such a name belongs to the scopes that match the name itself.
+ */
+export function unlikeMember(owner: string): string {
+  return owner.replace(/--[0-9a-f]{12}$/, "$&-");
 }
 
 /**
