@@ -98,6 +98,7 @@ export class Sandboxes {
     if (workload === undefined) throw cannot(`delete sandbox "${id}"`, "not-found", "it does not exist");
     this.#forget(id);
     const isKilled = workload.container !== undefined && await this.#options.engine.kill(workload.container);
+    if (isKilled) workload.killedAtMs = Date.now();
     const removed = this.#remove(workload);
     if (!isKilled || this.#removals > MAX_REMOVALS) await removed;
   }
