@@ -5,6 +5,7 @@
  */
 
 import type { ContainerEngine } from "../../../runtime/engine.ts";
+import { sleepUnref } from "../../../runtime/lib/async.ts";
 import { onFailure } from "../../../runtime/lib/log.ts";
 import { repeat } from "../../../runtime/lib/repeat.ts";
 import { Helpers } from "../../../runtime/sandbox/helpers.ts";
@@ -25,6 +26,11 @@ import { type Sandbox, Sandboxes, sandboxOf } from "./sandboxes.ts";
 
 /** How often the members are checked, besides after each claim and each change of a pool, in milliseconds. */
 const CHECK_MS = 1_000;
+/**
+ * Time from a claim to its refill, in milliseconds. The refill would slow down the client's first steps. A claim that
+ * has to wait starts a refill at once.
+ */
+const REFILL_DELAY_MS = 100;
 const WAIT_BUCKETS = [0.001, 0.01, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60];
 
 export interface PoolsOptions {
@@ -95,11 +101,9 @@ export function openPools(node: NodeContext, options: PoolsOptions): Pools {
     isSuspended: ({ pool }) => suspendedScope(pool) !== undefined,
     onClaim({ pool, workload, claim }, waitedMs) {
       countClaim(pool, waitedMs);
-      // Let the client's response go before the change of the node's state and the refill.
-      setTimeout(() => {
-        manager.publishClaim(workload, claim.expiresAtMs);
-        wake();
-      });
+      // Let the client's response go before the change of the node's state.
+      setTimeout(() => manager.publishClaim(workload, claim.expiresAtMs));
+      void sleepUnref(REFILL_DELAY_MS).then(() => wake());
     },
     onEnd: (id) => helpers.forget(id),
     log,
