@@ -261,5 +261,5 @@ async function replicasOn(machines: readonly Machine[]): Promise<string[]> {
 }
 
 async function crashContainers({ containers }: Machine): Promise<void> {
-  for (const { id } of await containers.list()) containers.kill(id);
+  for (const { id } of await containers.list()) containers.killTask(id);
 }

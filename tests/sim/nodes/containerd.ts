@@ -55,7 +55,7 @@ export class Containerd implements RuntimeProcesses {
   }
 
   kill(id: string): Promise<void> {
-    return Promise.resolve(this.#containers.kill(id));
+    return Promise.resolve(this.#containers.killTask(id));
   }
 
   async #admit(call: string): Promise<void> {

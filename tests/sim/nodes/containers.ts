@@ -85,7 +85,7 @@ export class Containers extends MemoryEngine {
   }
 
   /** Kills a container, if it runs. */
-  kill(id: string): void {
+  killTask(id: string): void {
     if (this.#tasks.has(id)) this.exit(id, EXIT_KILLED);
   }
 

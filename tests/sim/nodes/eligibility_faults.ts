@@ -94,7 +94,7 @@ export const OF_ELIGIBILITY = {
 } satisfies Record<string, Fault>;
 
 async function crashDatabase({ containers }: Machine): Promise<void> {
-  for (const { id, image } of await containers.list()) if (image.includes("db:")) containers.kill(id);
+  for (const { id, image } of await containers.list()) if (image.includes("db:")) containers.killTask(id);
 }
 
 async function untilServing(world: World): Promise<void> {
