@@ -206,7 +206,8 @@ Deno.test("the defaults hold when the mirrors fill up, and while a node is away"
     let count = 0;
     await until("it is stopped", async () => {
       const bytes = new Uint8Array(1 << 20).fill(1);
-      if (count < 4) await shop.commit(holder, `import${count++}`, bytes);
+      const isRunning = (await holder.engine.list()).some(({ status }) => status === "running");
+      if (isRunning && count < 4) await shop.commit(holder, `import${count++}`, bytes);
       return workload().status === "failed";
     });
     assert.match(workload().reason, /filling the disk of node "n\d", where a copy of volume "shop_pg" takes/);

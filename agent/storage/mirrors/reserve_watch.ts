@@ -73,6 +73,7 @@ export class ReserveWatch {
       this.#recordBlame(true),
     ]);
     await mount.limitImage(limitBytes);
+    this.#use.noteStopped((await mount.copy.usage()).allocatedBytes);
   }
 
   /**

@@ -50,4 +50,9 @@ export class ReserveUse {
     this.#lastBytes = bytes;
     return { isExcessive, limitBytes: this.#base.bytes + LIMIT_SHARE * this.#scale * reserveBytes };
   }
+
+  /** Records the space after the writers' stop. What they have added until then does not count against their next start. */
+  noteStopped(bytes: number): void {
+    this.#base.bytes = this.#lastBytes = bytes;
+  }
 }

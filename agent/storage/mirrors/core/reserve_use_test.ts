@@ -64,3 +64,12 @@ Deno.test("a volume that grows slowly is not stopped, however full the disk gets
   const { disk, volume } = diskWith(reserveBytes - 1);
   for (const grow = volume(); disk.freeBytes > 0; disk.nowMs += GROWTH_WINDOW_MS / 2) assert.ok(!grow(50));
 });
+
+Deno.test("what a writer adds until it is stopped does not stop its next start", () => {
+  const use = new ReserveUse();
+  const isExcessive = (bytes: number) =>
+    use.review(bytes, { disk: { headroomBytes: -bytes, reserveBytes }, nowMs: 0 }).isExcessive;
+  assert.deepEqual([0, 1_300].map(isExcessive), [false, true]);
+  use.noteStopped(2_000);
+  assert.deepEqual([2_000, 2_700].map(isExcessive), [false, true]);
+});
