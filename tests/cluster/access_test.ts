@@ -54,6 +54,7 @@ const OF_NODES = [
   "TransferService",
   "LossPeerService",
   "ScopeDiskService",
+  "SandboxService",
   "ConnectivityPeerService",
 ]
   .map((name) => `hypercore.v1.${name}`);
