@@ -15,6 +15,8 @@ const SANDBOXES = 100;
 const MAX_GROWTH_MIB = 32;
 /** How much larger than the others an agent may get while a sandbox sends it twice as much, in MiB. */
 const MAX_EXCESS_MIB = 100;
+/** How much an agent's resident memory may grow at any time, in MiB. */
+const MAX_RSS_GROWTH_MIB = 150;
 
 async function retainedMiB(agent: LiveAgent): Promise<number> {
   const { heapUsed, external } = await collectedHeap(agent);
@@ -64,6 +66,7 @@ Deno.test("100 sandboxes on three nodes get right results while one misbehaves",
   const pids = agents.map(agentPid);
   const before = await Promise.all(agents.map(retainedMiB));
   let peaks = pids.map(rssMiB);
+  const firstRss = peaks;
   const meter = setInterval(() => peaks = pids.map((pid, at) => Math.max(peaks[at], rssMiB(pid))), 100);
   using _meter = { [Symbol.dispose]: () => clearInterval(meter) };
   /** Runs a step while all other sandboxes work. */
@@ -153,6 +156,7 @@ Deno.test("100 sandboxes on three nodes get right results while one misbehaves",
     console.log({ rounds, peaks, before, after });
     for (const [at, { name }] of agents.entries()) {
       assert(after[at] < before[at] + MAX_GROWTH_MIB, name);
+      assert(peaks[at] - firstRss[at] < MAX_RSS_GROWTH_MIB, name);
       // n3 does the same work as the others, but nothing for the misbehaving sandbox.
       assert(peaks[at] < peaks[2] + MAX_EXCESS_MIB, name);
     }
