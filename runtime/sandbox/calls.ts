@@ -11,6 +11,7 @@
  * as it consumes them, so that a stalled call neither fills its memory nor delays other calls.
  */
 
+import type { RelayKeys } from "../contract/relay.ts";
 import type { WindowSize } from "../engine.ts";
 import { BoundedQueue } from "../lib/bounded_queue.ts";
 import { type Frame, MAX_DATA_BYTES } from "./frames.ts";
@@ -48,6 +49,7 @@ export type Request =
   | { method: "start"; command: Command }
   | { method: "connect"; pid: number }
   | { method: "list" }
+  | { method: "relay"; keys: RelayKeys }
   | { method: "kill"; pid: number; signalNumber: number }
   | { method: "resize"; pid: number; window: WindowSize }
   | { method: "writeInput"; pid: number; closes?: boolean }

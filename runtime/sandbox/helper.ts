@@ -1,3 +1,4 @@
+import type { RelayKeys } from "../contract/relay.ts";
 import type { HelperSession, WindowSize } from "../engine.ts";
 import { AbortScope, sleep, untilAborted } from "../lib/async.ts";
 import { bareReason, cannot, RuntimeError } from "../lib/errors.ts";
@@ -41,6 +42,7 @@ export class Helper {
   #connecting: Promise<Connection> | undefined;
   #startedMs = -Infinity;
   #wideCalls = 0;
+  #relayKeys: RelayKeys | undefined;
 
   constructor(openSession: (signal: AbortSignal) => Promise<HelperSession>) {
     this.#openSession = openSession;
@@ -110,6 +112,12 @@ export class Helper {
     return this.#send(`write ${quoted(path)}`, { method: "writeFile", path }, options);
   }
 
+  /** Lets the proxy reach the sandbox's ports with these keys, also after a restart of the helper. */
+  async openRelay(keys: RelayKeys, signal: AbortSignal): Promise<void> {
+    await this.#send("open the sandbox's ports", { method: "relay", keys }, { signal });
+    this.#relayKeys = keys;
+  }
+
   /** Fails all present and future calls with `error`, and leaves the helper running. */
   close(error: RuntimeError): void {
     this.#closing.abort(error);
@@ -167,6 +175,8 @@ export class Helper {
     scope.signal.addEventListener("abort", () => connection.close(helperError("does not answer")));
     if (this.#closing.signal.aborted) connection.close(this.#closing.signal.reason);
     await connection.start();
+    // If this fails, the proxy reports that it cannot reach the sandbox.
+    if (this.#relayKeys) this.openRelay(this.#relayKeys, this.#closing.signal).catch(() => {});
     return connection;
   }
 }

@@ -6,10 +6,12 @@ import { Call, decodeJson, encodeJson, HELPER_VERSION, type Request } from "../c
 import { encodeFrame, type Frame, FrameDecoder, MAX_REQUEST_BYTES } from "../frames.ts";
 import { readFile, writeFile } from "./files.ts";
 import { Processes } from "./processes.ts";
+import { Relay } from "./relay.ts";
 import { checked, cString, libc, makePipe, Pipe, Poller, systemError } from "./system.ts";
 
 const poller = new Poller();
 const processes = new Processes(poller);
+const relay = new Relay();
 const calls = new Map<number, Call>();
 const spent = new SpentBuffers();
 // The helper keeps both ends of the spare pipes, so that they outlive each agent.
@@ -81,6 +83,8 @@ async function handle(request: Request, call: Call): Promise<object | void> {
       return await processes.get(request.pid).follow(call);
     case "list":
       return await processes.list(call);
+    case "relay":
+      return relay.open(request.keys);
     case "kill":
       return void checked(processes.get(request.pid).kill(request.signalNumber));
     case "resize":
