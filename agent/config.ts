@@ -142,6 +142,7 @@ export type SettingName =
   | "acme-email"
   | "acme-eab"
   | "cluster-base-url"
+  | "e2b-hosts"
   | "hsts"
   | "registry-mirror"
   | "respawn-on-node-failure"

@@ -179,6 +179,7 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       baseDomain,
       suspendedBaseDomain,
       areUrlsPublic,
+      e2bHosts: settings.current.e2bHosts,
       hstsSeconds,
       trustedProxies,
     });

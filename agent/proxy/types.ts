@@ -446,6 +446,11 @@ export interface SiteSettings {
   suspendedBaseDomain?: string;
   /** Whether the owner has set a base domain for visitors, which overrides {@linkcode Destination.isPrivate}. */
   areUrlsPublic?: boolean;
+  /**
+   * Which of E2B's host names the proxy serves below the base domain: `api` for the calls of the SDKs, and `previews`
+   * for the ports of sandboxes. Absent for none.
+   */
+  e2bHosts?: readonly string[];
   /** `max-age` of Strict-Transport-Security (HSTS) for domains with a certificate, in seconds. Absent to disable HSTS. */
   hstsSeconds?: number;
   /**

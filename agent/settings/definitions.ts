@@ -36,6 +36,7 @@ export const SETTINGS: Readonly<Record<SettingName, Definition>> = {
   "acme-email": { parse: parseEmail },
   "acme-eab": { parse: parseAccountBinding },
   "cluster-base-url": { parse: parseDomain },
+  "e2b-hosts": { parse: checkE2bHost, isList: true },
   "hsts": { parse: (text: string) => hstsText(hstsSeconds(text)) },
   "registry-mirror": { parse: parseMirror, isList: true },
   "respawn-on-node-failure": { parse: checkBoolean },
@@ -123,6 +124,11 @@ function parseMirror(text: string): string {
 
 function checkBoolean(text: string): string {
   if (text !== "true" && text !== "false") throw new Error(`"${text}" is neither true nor false`);
+  return text;
+}
+
+function checkE2bHost(text: string): string {
+  if (text !== "api" && text !== "previews") throw new Error(`"${text}" is neither api nor previews`);
   return text;
 }
 

@@ -146,6 +146,7 @@ function effectiveSettings(flags: Flags, { inForce, suspended, isComplete }: Clu
     respawns: respawn === undefined ? flags.cluster.respawn : respawn === "true",
     // A quarantined base domain counts, so that the loss of the node that wrote it takes no site offline.
     areUrlsPublic: [values["cluster-base-url"]?.[0], suspendedBaseDomain].some(isPublicBase),
+    e2bHosts: values["e2b-hosts"],
     hstsSeconds: hsts === undefined ? undefined : hstsSeconds(hsts),
     trustedProxies: values["trusted-proxy"] ??
       (isComplete && !("trusted-proxy" in suspended) ? [] : "unknown"),

@@ -206,6 +206,7 @@ Deno.test("the cluster's settings hold on all nodes, until their writer is revok
       baseDomain: "localhost",
       suspendedBaseDomain: "apps.example.org",
       areUrlsPublic: true,
+      e2bHosts: undefined,
       hstsSeconds: undefined,
       trustedProxies: "unknown",
     });

@@ -199,6 +199,7 @@ function settingFlags(options: AgentOptions, readTextFile: (path: string) => str
     "acme-email": options.acmeEmail,
     "acme-eab": acmeEab && orUsageError(() => SETTINGS["acme-eab"].parse(binding(acmeEab)), "--acme-eab"),
     "cluster-base-url": options.clusterBaseUrl,
+    "e2b-hosts": options.e2bHosts,
     "hsts": options.hsts,
     "registry-mirror": options.registryMirror,
     "respawn-on-node-failure": options.respawnOnNodeFailure?.toString(),
