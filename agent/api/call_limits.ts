@@ -21,6 +21,8 @@ export const MAX_REQUEST_VALUES = 262_144;
 export const MAX_CALL_BURST = 2_000;
 /** Sustained rate of a token's calls on a node, per second. Further calls get `resource_exhausted`. */
 export const MAX_CALL_RATE = 200;
+/** Number of steps in sandboxes that count as one call. A program takes a step for each of its files. */
+export const STEPS_PER_CALL = 10;
 /** Maximum burst of one token's audit entries on a node. Further audited calls get `resource_exhausted`. */
 export const MAX_RECORDED_BURST = 1_250;
 /** The part of that burst which commands and file transfers cannot use, so that the token can still stop a workload. */
@@ -77,7 +79,11 @@ export class CallLimits {
     if (!rule.isStep && this.#open.countOf(name) >= MAX_OPEN_CALLS) {
       return refusal(`has ${MAX_OPEN_CALLS} open calls`);
     }
-    if (!this.#all.take(name, nowMs)) return refusal(`makes more than ${MAX_CALL_RATE} calls per second`);
+    const use = { cost: rule.isStep ? 1 / STEPS_PER_CALL : 1, nowMs };
+    if (this.#all.dueMs(name, use) > nowMs) {
+      return refusal(`makes more than ${MAX_CALL_RATE / use.cost} calls per second`);
+    }
+    this.#all.charge(name, use);
     const cost = rule.entersWorkload ? 1 + RESERVED_FOR_CHANGES : 1;
     const waitMs = this.#recorded.dueMs(name, { cost, nowMs }) - nowMs;
     if (rule.recorded === undefined || waitMs <= 0) return undefined;

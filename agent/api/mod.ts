@@ -2,7 +2,7 @@
  * The two ports of the API, and who may call what: TLS, tokens, roles, scopes, limits and the audit log. A
  * call passes through listener.ts, handler.ts (which asks guard.ts) and interceptors.ts, and then reaches the
  * service of a feature. Each feature declares its own services and access rules; see agent/rpc/access.ts.
- * http/ has the plain HTTP API. dashboard/ has the browser application, which uses the API like any other
+ * http/ has the plain HTTP API, and e2b/ E2B's API for sandboxes. dashboard/ has the browser application, which uses the API like any other
  * client. docker_socket/ serves Docker's API to containers.
  */
 
@@ -23,6 +23,7 @@ import type { NodeContext } from "../subsystem.ts";
 import { AuditLog } from "./audit/audit_log.ts";
 import { serveAudit } from "./audit/mod.ts";
 import { recordPeerCalls } from "./audit/record_calls.ts";
+import { AccessTokens, e2bApp, isE2bRequest } from "./e2b/mod.ts";
 import { CommandOutputs } from "./http/command_outputs.ts";
 import { BrowserSessions, LoginCodes, SessionList } from "./http/logins.ts";
 import { httpApp } from "./http/mod.ts";
@@ -188,10 +189,20 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
     ready,
     count: (code) => counters.http.inc({ code }),
   });
+  const e2b = {
+    sandboxes: options.sandboxes,
+    access: new AccessTokens({ tokens, localToken: token }),
+    domain: () => undefined,
+    guard,
+    audit,
+    log,
+    count: (code: number) => counters.http.inc({ code }),
+  };
   const http = stack.use(
     await listenHttp(app, {
       address: config.httpBindAddr,
       calls: { handler, guard },
+      guest: { app: e2bApp({ ...e2b, isPublic: false }), takes: isE2bRequest },
       tls,
       onCertificate: (chain) => hosts.setCertificate("http", chain),
       onRefused,

@@ -21,17 +21,17 @@ import type { ClusterCalls } from "../../calls/cluster_calls.ts";
 import type { SingleFiles } from "../../calls/single_files.ts";
 import { SPAWN_FIELDS } from "../../calls/spawn_scope.ts";
 import type { AccessRule } from "../../rpc/access.ts";
-import { type Audit, STARTED } from "../../rpc/audit_entry.ts";
+import type { Audit } from "../../rpc/audit_entry.ts";
 import type { MetricsPart } from "../../rpc/metrics.ts";
 import { hasRole } from "../../rpc/principal.ts";
 import { limitRequest } from "../../rpc/scope.ts";
 import { checkHostRole } from "../../spec/host/host_privileges.ts";
 import { checkSpawn } from "../../apps/validation/token_mounts.ts";
-import { MAX_UNRECORDED_MS, recordRefusal } from "../audit/record_calls.ts";
-import { ACCESS_LOST, authorize, type GuardPolicy, holdCall, retryHeader } from "../guard.ts";
+import { ACCESS_LOST, type GuardPolicy } from "../guard.ts";
 import { unprivilegedWorkload } from "../interceptors.ts";
 import { visibleTo } from "../read_role.ts";
 import { type ScopeView, tokenScope } from "../scope.ts";
+import { admit } from "./admission.ts";
 import { DASHBOARD_ACCESS, dashboardHeaders, dashboardRoutes, type Logins, loginToken } from "./dashboard.ts";
 import { download, upload, withStatus } from "./files.ts";
 import { HttpError } from "./http_error.ts";
@@ -230,40 +230,16 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
     const auth = dashboardHeaders(c, logins);
     const lacksToken = guard.principalOf !== undefined && !auth.authorization;
     const isLocalScrape = path === "/metrics" && isLoopback(host) && lacksToken;
-    const access = authorize(
-      auth,
-      guard,
-      isLocalScrape ? { role: "none" } : rule ?? { role: "read", scope: "any" },
-    );
-    const { principal, refusal } = access;
-    recordRefusal(audit, access, { host, call: rule && path });
-    if (refusal?.kind === "no-token" || refusal?.kind === "wrong-token") {
-      return c.json({ error: refusal.reason }, 401, { "www-authenticate": "Bearer" });
-    }
-    if (refusal !== undefined) {
-      return c.json({ error: refusal.reason }, refusal.kind === "limit" ? 429 : 403, retryHeader(refusal));
-    }
-    if (principal !== undefined) c.env.accepted(principal.name);
-    c.set("client", principal);
-    c.set("scope", tokenScope(principal, view, rule));
-    if (path === "/login") c.set("token", loginToken(auth, guard));
-    const allowed = METHODS.get(path);
-    const method = c.req.method === "HEAD" ? "GET" : c.req.method;
-    if (allowed !== undefined && !allowed.includes(method)) {
-      const error = `Cannot handle ${c.req.method} ${path}: use ${allowed.join(" or ")}`;
-      return c.json({ error }, 405, { allow: allowed.join(", ") });
-    }
-    using held = new DisposableStack();
-    const call = held.use(holdCall(auth, guard, principal, rule));
-    c.set("held", held);
-    c.set("ended", call?.ended);
-    c.set("signal", call === undefined ? c.env.signal : AbortSignal.any([c.env.signal, call.ended]));
-    if (rule?.recorded === undefined || principal === undefined) return await next();
-    const record = (result: string) =>
-      audit.record({ who: principal.name, from: host, call: path, object: c.get("object"), result });
-    const timer = rule.recorded.isSlow && setTimeout(record, MAX_UNRECORDED_MS, STARTED);
-    await next().finally(() => clearTimeout(timer));
-    record(c.res.ok ? "ok" : String(c.res.status));
+    const needed: AccessRule = isLocalScrape ? { role: "none" } : rule ?? { role: "read", scope: "any" };
+    await admit(c, { auth, guard, audit, rule: needed, call: rule && path }, async () => {
+      c.set("scope", tokenScope(c.var.client, view, rule));
+      if (path === "/login") c.set("token", loginToken(auth, guard));
+      const allowed = METHODS.get(path);
+      const method = c.req.method === "HEAD" ? "GET" : c.req.method;
+      if (allowed === undefined || allowed.includes(method)) return await next();
+      c.header("allow", allowed.join(", "));
+      throw new HttpError(405, `Cannot handle ${c.req.method} ${path}: use ${allowed.join(" or ")}`);
+    });
   });
   for (const [path, { methods, handle }] of ALL_ROUTES) {
     app.on([...methods], path.replace("{id}", ":id"), (c) => handle(c, options));

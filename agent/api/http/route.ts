@@ -70,16 +70,19 @@ export const PATH: QueryParameter = {
   schema: { type: "string" },
 };
 
-/** Reads a request's body as the JSON of a message. With `mayBeEmpty`, no body stands for the empty message. */
+/**
+ * Reads a request's body as the JSON of a message. With `mayBeEmpty`, no body stands for the empty message.
+ * `prepare` can change the JSON, or throw an Error with the reason to reject it.
+ */
 export async function readRequest<Schema extends DescMessage>(
   c: AppContext,
   schema: Schema,
-  { mayBeEmpty = false } = {},
+  { mayBeEmpty = false, prepare = (json: unknown): unknown => json } = {},
 ): Promise<MessageShape<Schema>> {
   const body = await readBody(c);
   if (c.get("ended")?.aborted) throw new HttpError(401, ACCESS_LOST);
   try {
-    return requestFromJson(schema, mayBeEmpty && body.length === 0 ? {} : parseStrictJson(body));
+    return requestFromJson(schema, prepare(mayBeEmpty && body.length === 0 ? {} : parseStrictJson(body)));
   } catch (error) {
     throw new HttpError(400, `Cannot read the request body: ${reasonOf(error)}`);
   }

@@ -11,6 +11,8 @@ import type { Bindings } from "./route.ts";
 export interface HttpListenerOptions extends Omit<ApiListenerOptions, "handler" | "http2" | "upgrades"> {
   /** Handles API calls of the dashboard. Their paths are the same as on the API port. */
   calls?: DashboardCalls;
+  /** Handles the requests that it `takes`, instead of `calls` and the main app. */
+  guest?: { app: App; takes(request: Pick<IncomingMessage, "headers"> & { url?: string }): boolean };
 }
 
 type App = Pick<Hono<{ Bindings: Bindings }>, "fetch">;
@@ -21,15 +23,17 @@ type App = Pick<Hono<{ Bindings: Bindings }>, "fetch">;
  * cannot be opened.
  */
 export async function listenHttp(app: App, options: HttpListenerOptions): Promise<ApiListener> {
-  const acceptedOf = new WeakMap<object, (name: string) => void>();
+  const routed = new WeakMap<object, { app: App; accepted: (name: string) => void }>();
   const answer = getRequestListener(
     (request, { incoming, outgoing }) => {
       const host = plainAddress((incoming as IncomingMessage).socket.remoteAddress ?? "");
-      const accepted = acceptedOf.get(incoming) ?? (() => {});
+      const { app: chosen = app, accepted = () => {} } = routed.get(incoming) ?? {};
       const body = { [Symbol.asyncIterator]: () => incoming.iterator({ destroyOnReturn: false }) };
       const cut = () => void outgoing.destroy();
-      const response = app.fetch(request, { host, signal: request.signal, accepted, body, cut });
-      return request.method === "PUT" ? lingering(response, incoming as IncomingMessage) : response;
+      const response = chosen.fetch(request, { host, signal: request.signal, accepted, body, cut });
+      const isUpload = request.method === "PUT" ||
+        (request.method === "POST" && chosen === options.guest?.app);
+      return isUpload ? lingering(response, incoming as IncomingMessage) : response;
     },
     { errorHandler: refuse, hostname: HOST_OF_HTTP_1_0, overrideGlobalObjects: false },
   );
@@ -39,10 +43,11 @@ export async function listenHttp(app: App, options: HttpListenerOptions): Promis
     upgrades,
     http2: false,
     handler: (request, response, accepted = () => {}) => {
-      if (options.calls !== undefined && METHOD_PATH.test(request.url ?? "")) {
+      const guest = options.guest?.takes(request) ? options.guest.app : undefined;
+      if (guest === undefined && options.calls !== undefined && METHOD_PATH.test(request.url ?? "")) {
         return options.calls.handler(request, response, accepted);
       }
-      acceptedOf.set(request, accepted);
+      routed.set(request, { app: guest ?? app, accepted });
       answer(request, response).catch((error) => {
         options.log.error("a request failed unexpectedly", { error: String(error) });
         response.destroy();

@@ -36,8 +36,12 @@ type Handler = (c: AppContext, call: SandboxCall, options: V1Options) => Promise
  * The list needs the role `operate` too, because the ids are secrets. An audit entry names the pool and not the
  * sandbox, so that the calls for thousands of sandboxes share a few entries.
  */
-const CALL: AccessRule = { role: "operate", scope: "request", recorded: { fields: [], isSlow: true } };
-const STEP: AccessRule = { ...CALL, entersWorkload: true, isStep: true };
+export const SANDBOX_CALL: AccessRule = {
+  role: "operate",
+  scope: "request",
+  recorded: { fields: [], isSlow: true },
+};
+export const SANDBOX_STEP: AccessRule = { ...SANDBOX_CALL, entersWorkload: true, isStep: true };
 const ID: QueryParameter = {
   in: "path",
   name: "id",
@@ -57,37 +61,37 @@ const STREAM: QueryParameter = {
 export const V1_ROUTES: readonly (readonly [path: string, Route<V1Options>])[] = [
   route("POST /v1/vms", create, {
     summary: "Claim a sandbox",
-    access: CALL,
+    access: SANDBOX_CALL,
     request: { schema: CreateVmRequestSchema, example: { restore_pool: "acme-base" } },
     response: { bare: CreateVmResponseSchema, status: 201 },
   }),
   route("POST /v1/groups", createGroup, {
     summary: "Claim several sandboxes, all or none",
-    access: CALL,
+    access: SANDBOX_CALL,
     request: { schema: CreateVmGroupRequestSchema, example: { count: 3, restore_pool: "acme-base" } },
     response: { bare: VmListSchema, status: 201 },
   }),
   route("GET /v1/vms", list, {
     summary: "List the sandboxes",
-    access: CALL,
+    access: SANDBOX_CALL,
     response: { bare: VmListSchema, status: 200 },
   }),
   route("DELETE /v1/vms/{id}", remove, {
     summary: "Delete a sandbox",
-    access: CALL,
+    access: SANDBOX_CALL,
     query: [ID],
     response: "none",
   }),
   route("POST /v1/vms/{id}/exec", exec, {
     summary: "Run a command in a sandbox",
-    access: STEP,
+    access: SANDBOX_STEP,
     query: [ID, STREAM],
     request: { schema: VmCommandSchema, example: { argv: ["uname", "-r"] } },
     response: { bare: VmCommandResultSchema, status: 200 },
   }),
   route("GET,PUT /v1/vms/{id}/files", transferFile, {
     summary: "Read or replace one file of a sandbox",
-    access: STEP,
+    access: SANDBOX_STEP,
     query: [ID, PATH],
     response: "file",
   }),
@@ -147,7 +151,8 @@ function claimOf(
 
 async function list(c: AppContext, call: SandboxCall, { sandboxes }: V1Options): Promise<Response> {
   c.set("object", "list");
-  const { ids, missingNodes } = await sandboxes.list(call);
+  const { sandboxes: found, missingNodes } = await sandboxes.list(call);
+  const ids = found.map(({ id }) => id).sort();
   return c.json({ ids, ...missingNodes.length > 0 && { missing_nodes: missingNodes } });
 }
 
@@ -227,6 +232,7 @@ async function open(
   return sandbox;
 }
 
-function errorFor(c: AppContext, error: unknown): unknown {
+/** Gives the error of a call its HTTP status. */
+export function errorFor(c: AppContext, error: unknown): unknown {
   return c.var.ended?.aborted ? new HttpError(401, ACCESS_LOST) : withStatus(error);
 }

@@ -51,6 +51,11 @@ type Members = Pick<ClusterCore, "nodes" | "isMember" | "hasMajority">;
 
 const ALONE: Members = { nodes: () => [], isMember: () => false, hasMajority: true };
 
+export interface Credential {
+  principal: Principal;
+  hash: Uint8Array;
+}
+
 export interface NewToken extends Rights, RuleChange {
   name: string;
   role: string;
@@ -86,16 +91,22 @@ export class ApiTokens {
   /** Returns the principal that a token authenticates; undefined if the token is unknown, removed or expired. */
   readonly principalOf = (text: string): Principal | undefined => {
     const given = parseToken(text);
-    const known = given && this.#read(given.name);
+    const known = given && this.credentialOf(given.name);
+    return given && known && timingSafeEqual(sha256(given.secret), known.hash) ? known.principal : undefined;
+  };
+
+  /** Returns the owner of a valid token, and the hash of its secret, which only the nodes know. */
+  credentialOf(tokenName: string): Credential | undefined {
+    const known = this.#read(tokenName);
     if (known?.token === undefined || storedHash(known).length !== HASH_BYTES) return undefined;
+    const hash = storedHash(known);
     const { name, role, scope, domains, ports, images, managesData } = known.token;
     // Require the name inside the token's record to match the record's key. Otherwise a malicious agent could
     // make its own token impersonate another one, such as the administrator's token that stays valid when
     // that agent's node is revoked.
-    if (name !== given!.name || RESERVED.includes(name)) return undefined;
-    const isSame = timingSafeEqual(sha256(given!.secret), storedHash(known));
-    if (!isSame || isExpired(known.token, this.#nowMs()) || !isRole(role)) return undefined;
-    if (scope === "") return { name, role };
+    if (name !== tokenName || RESERVED.includes(name)) return undefined;
+    if (isExpired(known.token, this.#nowMs()) || !isRole(role)) return undefined;
+    if (scope === "") return { principal: { name, role }, hash };
     const isSuspended = scope.split(",").every((pattern) =>
       scopesOf(this.#records, pattern, this.#nowMs()).some(({ isSuspended }) => isSuspended)
     );
@@ -106,8 +117,8 @@ export class ApiTokens {
       grants: { domains, ports, images },
       ...(managesData && { managesData }),
     };
-    return isSuspended ? { ...principal, role: "read", isSuspended } : principal;
-  };
+    return { principal: isSuspended ? { ...principal, role: "read", isSuspended } : principal, hash };
+  }
 
   /** Calls `changed` whenever a token or a scope's record changes. Returns a function that removes the listener. */
   listen(changed: RecordListener): () => void {

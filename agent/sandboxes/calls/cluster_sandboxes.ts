@@ -7,7 +7,9 @@ import { NO_TIMEOUT, type PeerNetwork } from "../../cluster/peer/mod.ts";
 import { askNodes } from "../../rpc/ask_nodes.ts";
 import { holderOf, onBehalfOf, type Principal } from "../../rpc/principal.ts";
 import type { PoolRecords } from "../../scheduling/pools/pool_records.ts";
+import type { ClaimSettings } from "../pools/claim_files.ts";
 import { type AskNode, type ClaimNodes, Claims } from "./claims.ts";
+import { complete, type Details, type Listed } from "./details.ts";
 import { noSandbox, workloadIdOf } from "./ids.ts";
 import {
   covers,
@@ -36,11 +38,15 @@ export interface ClaimCall extends SandboxCall {
   pool: string;
   /** Time until the sandbox expires, in milliseconds; 0 for the default. */
   lifeMs: number;
+  settings?: ClaimSettings;
 }
 
 /** A sandbox on any node. Its node checks the id and the client's rights at each step, and may throw `not-found`. */
 export interface OpenSandbox {
   pool: string;
+  get(): Promise<Details>;
+  /** Resolves once the sandbox can serve a step. */
+  enter(): Promise<void>;
   /** Runs a command, which is killed when the signal aborts. The caller must abort it if it stops reading. */
   run(args: string[], signal: AbortSignal): AsyncIterable<Output>;
   readFile(path: string, signal: AbortSignal): AsyncIterable<{ data: Uint8Array }>;
@@ -77,11 +83,11 @@ export class ClusterSandboxes {
   }
 
   /** Returns the id of a sandbox that nobody has used. Throws like {@linkcode Claims.claim}. */
-  async claim({ client, pool, lifeMs, signal }: ClaimCall): Promise<string> {
+  async claim({ client, pool, lifeMs, settings, signal }: ClaimCall): Promise<string> {
     const ask: AskNode = async (nodeId, { waits, signal }) => {
       using node = this.#node(nodeId, client);
       const options = { signal, headers: onBehalfOf(client.name), timeoutMs: waits ? NO_TIMEOUT : ANSWER_MS };
-      return (await node.service.claim({ client, pool, lifeMs, waits }, options)).id;
+      return (await node.service.claim({ client, pool, lifeMs, waits, settings }, options)).id;
     };
     return await ask(this.#options.nodeId, { waits: false, signal }) ||
       await this.#claims.claim(pool, { ask, signal });
@@ -100,20 +106,26 @@ export class ClusterSandboxes {
     throw failed.reason;
   }
 
-  /** Returns the ids of the sandboxes in a client's scope, and the names of the live nodes that did not respond. */
-  async list({ client, signal }: SandboxCall): Promise<{ ids: string[]; missingNodes: string[] }> {
-    const ids: string[] = [];
+  /**
+   * Returns the sandboxes in a client's scope that have all entries of `metadata`, and the names of the live nodes
+   * that did not respond.
+   */
+  async list(
+    { client, signal }: SandboxCall,
+    metadata: Record<string, string> = {},
+  ): Promise<{ sandboxes: Listed[]; missingNodes: string[] }> {
+    const parts: Listed[][] = [];
     const missing = await askNodes(this.#options.core, {
       ask: async (node) => {
         const { sandboxes } = await this.#lookup(node.id).list(
-          { client, id: "" },
+          { client, id: "", metadata },
           { signal, timeoutMs: ANSWER_MS },
         );
-        ids.push(...sandboxes.map(({ id }) => id));
+        parts.push(sandboxes);
       },
       signal,
     });
-    return { ids: ids.sort(), missingNodes: Object.keys(missing).sort() };
+    return { sandboxes: parts.flat(), missingNodes: Object.keys(missing).sort() };
   }
 
   /** Finds the node of a sandbox. Throws `invalid`, `not-found`, or `unavailable` if that node does not respond. */
@@ -122,8 +134,11 @@ export class ClusterSandboxes {
     const { nodeId, pool } = this.#locate(id, client) ?? await this.#search(id, call);
     const [target, headers] = [{ client, id }, onBehalfOf(client.name)];
     const connect = () => this.#node(nodeId, client);
+    const { signal } = call;
     return {
       pool,
+      get: async () => complete(await this.#lookup(nodeId).get(target, { signal, timeoutMs: ANSWER_MS })),
+      enter: async () => void await this.#lookup(nodeId).enter(target, { signal, timeoutMs: DELETE_MS }),
       async *run(args, signal) {
         using node = connect();
         yield* node.service.run({ target, args }, { signal, headers });
@@ -177,7 +192,7 @@ export class ClusterSandboxes {
   }
 
   /** Returns a node's service for short calls, which do not wait behind steps. */
-  #lookup(nodeId: string): Pick<SandboxNode, "list" | "delete"> {
+  #lookup(nodeId: string): Pick<SandboxNode, "list" | "get" | "enter" | "delete"> {
     const { local, network } = this.#options;
     return nodeId === this.#options.nodeId ? local : network.client(SandboxService, nodeId);
   }

@@ -16,6 +16,8 @@ import { ClusterSandboxes } from "./cluster_sandboxes.ts";
 import { NodeSandboxes, type NodeSandboxesOptions } from "./node_sandboxes.ts";
 
 export type { ClaimCall, ClusterSandboxes, OpenSandbox, SandboxCall } from "./cluster_sandboxes.ts";
+export type { Details, Listed } from "./details.ts";
+export { workloadIdOf } from "./ids.ts";
 
 /** The audit log names no sandbox, because its id is a secret, and thousands of them would fill the log. */
 const UNNAMED = { fields: [] };

@@ -1,26 +1,32 @@
 import type { CallOptions } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { ClaimedSandbox, SandboxClient } from "../../../proto/gen/hypercore/v1/sandbox_pb.ts";
+import type { SandboxClient } from "../../../proto/gen/hypercore/v1/sandbox_pb.ts";
 import { RuntimeError, wrapError } from "../../../runtime/lib/errors.ts";
 import type { Helpers } from "../../../runtime/sandbox/helpers.ts";
 import { dataOf } from "../../calls/file_service.ts";
 import { takeStart } from "../../rpc/first_message.ts";
 import { isRole, type Principal } from "../../rpc/principal.ts";
 import { scopeCovers } from "../../spec/scope_names.ts";
+import type { ClaimSettings } from "../pools/claim_files.ts";
 import type { Sandbox, Sandboxes } from "../pools/sandboxes.ts";
+import { type Details, detailsOf, type Listed, listedOf, plainSettings } from "./details.ts";
 import { isIdOf, newSecret, noSandbox, sandboxId, workloadIdOf } from "./ids.ts";
 
 type Client = Pick<SandboxClient, "name" | "role" | "scope">;
 type Call = Pick<CallOptions, "headers" | "timeoutMs"> & { signal: AbortSignal };
-type ClaimRequest = { client?: Client; pool: string; lifeMs: number; waits: boolean };
+type ClaimRequest = {
+  client?: Client;
+  pool: string;
+  lifeMs: number;
+  waits: boolean;
+  settings?: ClaimSettings;
+};
+type ListRequest = Target & { metadata?: Record<string, string> };
 type RunRequest = { target?: Target; args: string[] };
 type FileRequest = { target?: Target; path: string };
 export type WriteRequest = {
   request: { case: "start"; value: FileRequest } | { case: "data"; value: Uint8Array } | { case: undefined };
 };
-
-/** A sandbox's id for clients, and the name of its pool. */
-export type Listed = Pick<ClaimedSandbox, "id" | "pool">;
 
 /** Names a sandbox, and the client that wants to use it. */
 export interface Target {
@@ -37,8 +43,10 @@ export interface Output {
 
 /** What this node's service and a client of another node's `SandboxService` have in common. */
 export interface SandboxNode {
-  claim(request: ClaimRequest, call: Call): Promise<Listed>;
-  list(target: Target, call: Call): { sandboxes: Listed[] } | Promise<{ sandboxes: Listed[] }>;
+  claim(request: ClaimRequest, call: Call): Promise<{ id: string }>;
+  get(target: Target, call: Call): Partial<Details> | Promise<Partial<Details>>;
+  enter(target: Target, call: Call): Partial<Details> | Promise<Partial<Details>>;
+  list(request: ListRequest, call: Call): { sandboxes: Listed[] } | Promise<{ sandboxes: Listed[] }>;
   delete(target: Target, call: Partial<Call>): Promise<object>;
   run(request: RunRequest, call: Call): AsyncIterable<Output>;
   readFile(request: FileRequest, call: Call): AsyncIterable<{ data: Uint8Array }>;
@@ -61,26 +69,39 @@ export class NodeSandboxes implements SandboxNode {
   }
 
   async claim(
-    { client, pool, lifeMs, waits }: ClaimRequest,
+    { client, pool, lifeMs, waits, settings = {} }: ClaimRequest,
     { signal }: Pick<Call, "signal">,
-  ): Promise<Listed> {
+  ): Promise<{ id: string }> {
     const { sandboxes } = this.#options;
-    const request = { tokenName: client?.name ?? "", secret: newSecret(), lifeMs: lifeMs || undefined };
-    const sandbox = waits ? await sandboxes.claim(pool, request, signal) : sandboxes.tryClaim(pool, request);
-    return { id: sandbox === undefined ? "" : sandboxId(sandbox), pool };
+    const request = {
+      ...plainSettings(settings),
+      tokenName: client?.name ?? "",
+      secret: newSecret(),
+      lifeMs: lifeMs || undefined,
+    };
+    const sandbox = waits ? await sandboxes.claim(pool, request, signal) : await sandboxes.tryClaim(pool, request);
+    return { id: sandbox === undefined ? "" : sandboxId(sandbox) };
   }
 
-  list({ client, id }: Target): { sandboxes: Listed[] } {
+  list({ client, id, metadata = {} }: ListRequest): { sandboxes: Listed[] } {
     const { sandboxes } = this.#options;
     const found = id === "" ? sandboxes.list() : [this.#find({ client, id }) ?? []].flat();
-    const own = found.filter(({ pool }) => covers(client, pool));
-    return { sandboxes: own.map((each) => ({ id: sandboxId(each), pool: each.pool })) };
+    const wanted = Object.entries(metadata);
+    const matches = ({ pool, claim }: Sandbox) =>
+      covers(client, pool) && wanted.every(([key, value]) => claim.metadata[key] === value);
+    return { sandboxes: found.filter(matches).map(listedOf) };
+  }
+
+  get(target: Target): Details {
+    return detailsOf(this.#require(target));
+  }
+
+  enter(target: Target): Details {
+    return detailsOf(this.#enter(target));
   }
 
   async delete(target: Target): Promise<object> {
-    const sandbox = this.#find(target);
-    if (sandbox === undefined) throw noSandbox(target.id);
-    await this.#options.sandboxes.delete(sandbox.id);
+    await this.#options.sandboxes.delete(this.#require(target).id);
     return {};
   }
 
@@ -117,9 +138,14 @@ export class NodeSandboxes implements SandboxNode {
     return sandbox && isIdOf(sandbox, id) && covers(client, sandbox.pool) ? sandbox : undefined;
   }
 
-  #enter(target: Target = { id: "" }): Sandbox {
+  #require(target: Target): Sandbox {
     const sandbox = this.#find(target);
     if (sandbox === undefined) throw noSandbox(target.id);
+    return sandbox;
+  }
+
+  #enter(target: Target = { id: "" }): Sandbox {
+    const sandbox = this.#require(target);
     const { name = "", role = "", scope } = target.client ?? {};
     this.#options.checkEntry(sandbox.workload.record.request, {
       name,

@@ -1,5 +1,6 @@
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
 import { unlessMissing } from "../../../runtime/lib/files.ts";
+import { excerpt } from "../../../runtime/lib/text.ts";
 import { DEFAULT_LIFE_MS, MAX_LIFE_MS } from "../../scheduling/pools/pool_request.ts";
 import { inRange } from "../../spec/invalid.ts";
 
@@ -17,10 +18,23 @@ export interface Claim {
   metadata: Record<string, string>;
   /** Variables for each command. They are as secret as those of any workload. */
   env: Record<string, string>;
+  /** Absent for a claim through /v1. */
+  e2b?: {
+    /** The token that a request to a preview needs. Empty if previews are public. */
+    trafficToken: string;
+    autoPause: boolean;
+    autoResume: boolean;
+    /** The life after an automatic resume, in milliseconds. */
+    lifeMs: number;
+  };
+  /** Addresses, ranges and domains that tighten the pool's network. An entry of `allow` prevails over one of `deny`. */
+  egress?: { allow: string[]; deny: string[] };
 }
 
-export interface ClaimRequest
-  extends Pick<Claim, "tokenName" | "secret">, Partial<Pick<Claim, "metadata" | "env">> {
+/** What a client can choose for its sandbox. */
+export type ClaimSettings = Partial<Pick<Claim, "metadata" | "env" | "e2b" | "egress">>;
+
+export interface ClaimRequest extends Pick<Claim, "tokenName" | "secret">, ClaimSettings {
   /** Time from the claim to the sandbox's removal; five minutes by default. */
   lifeMs?: number;
 }
@@ -28,13 +42,18 @@ export interface ClaimRequest
 /** Throws `invalid` if a request exceeds a limit. */
 export function checkClaim({ lifeMs = DEFAULT_LIFE_MS, metadata, env }: ClaimRequest): void {
   inRange(lifeMs, { field: "life", min: 1, max: MAX_LIFE_MS, unit: "ms" });
+  for (const [name, value] of Object.entries(env ?? {})) {
+    if (/^[^=\0]+$/.test(name) && !value.includes("\0")) continue;
+    const reason = `its variable "${excerpt(name, 64)}" needs a name without "=", and no NUL character`;
+    throw cannot("claim a sandbox", "invalid", reason);
+  }
   if (new TextEncoder().encode(JSON.stringify([metadata, env])).length <= MAX_CLAIM_BYTES) return;
   throw cannot("claim a sandbox", "invalid", `its metadata and variables exceed ${MAX_CLAIM_BYTES} bytes`);
 }
 
 export function newClaim(request: ClaimRequest, nowMs: number): Claim {
-  const { tokenName, secret, lifeMs = DEFAULT_LIFE_MS, metadata = {}, env = {} } = request;
-  return { tokenName, secret, claimedAtMs: nowMs, expiresAtMs: nowMs + lifeMs, metadata, env };
+  const { lifeMs = DEFAULT_LIFE_MS, metadata = {}, env = {}, ...rest } = request;
+  return { ...rest, claimedAtMs: nowMs, expiresAtMs: nowMs + lifeMs, metadata, env };
 }
 
 /**

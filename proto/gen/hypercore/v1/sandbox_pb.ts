@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/sandbox.proto.
  */
 export const file_hypercore_v1_sandbox: GenFile = /*@__PURE__*/
-  fileDesc("ChpoeXBlcmNvcmUvdjEvc2FuZGJveC5wcm90bxIMaHlwZXJjb3JlLnYxIkkKDVNhbmRib3hDbGllbnQSDAoEbmFtZRgBIAEoCRIMCgRyb2xlGAIgASgJEhIKBXNjb3BlGAMgASgJSACIAQFCCAoGX3Njb3BlInAKE0NsYWltU2FuZGJveFJlcXVlc3QSKwoGY2xpZW50GAEgASgLMhsuaHlwZXJjb3JlLnYxLlNhbmRib3hDbGllbnQSDAoEcG9vbBgCIAEoCRIPCgdsaWZlX21zGAMgASgNEg0KBXdhaXRzGAQgASgIIioKDkNsYWltZWRTYW5kYm94EgoKAmlkGAEgASgJEgwKBHBvb2wYAiABKAkiTwoUTGlzdFNhbmRib3hlc1JlcXVlc3QSKwoGY2xpZW50GAEgASgLMhsuaHlwZXJjb3JlLnYxLlNhbmRib3hDbGllbnQSCgoCaWQYAiABKAkiSAoVTGlzdFNhbmRib3hlc1Jlc3BvbnNlEi8KCXNhbmRib3hlcxgBIAMoCzIcLmh5cGVyY29yZS52MS5DbGFpbWVkU2FuZGJveCJICg1TYW5kYm94VGFyZ2V0EisKBmNsaWVudBgBIAEoCzIbLmh5cGVyY29yZS52MS5TYW5kYm94Q2xpZW50EgoKAmlkGAIgASgJIhcKFURlbGV0ZVNhbmRib3hSZXNwb25zZSJQChNSdW5JblNhbmRib3hSZXF1ZXN0EisKBnRhcmdldBgBIAEoCzIbLmh5cGVyY29yZS52MS5TYW5kYm94VGFyZ2V0EgwKBGFyZ3MYAiADKAkiVQoNU2FuZGJveE91dHB1dBIOCgZzdGRvdXQYASABKAwSDgoGc3RkZXJyGAIgASgMEhYKCWV4aXRfY29kZRgDIAEoDUgAiAEBQgwKCl9leGl0X2NvZGUiSAoLU2FuZGJveEZpbGUSKwoGdGFyZ2V0GAEgASgLMhsuaHlwZXJjb3JlLnYxLlNhbmRib3hUYXJnZXQSDAoEcGF0aBgCIAEoCSJgChdXcml0ZVNhbmRib3hGaWxlUmVxdWVzdBIqCgVzdGFydBgBIAEoCzIZLmh5cGVyY29yZS52MS5TYW5kYm94RmlsZUgAEg4KBGRhdGEYAiABKAxIAEIJCgdyZXF1ZXN0IjwKD0NyZWF0ZVZtUmVxdWVzdBIUCgxyZXN0b3JlX3Bvb2wYASABKAkSEwoLdHRsX3NlY29uZHMYAiABKA0iHgoQQ3JlYXRlVm1SZXNwb25zZRIKCgJpZBgBIAEoCSJQChRDcmVhdGVWbUdyb3VwUmVxdWVzdBINCgVjb3VudBgBIAEoDRIUCgxyZXN0b3JlX3Bvb2wYAiABKAkSEwoLdHRsX3NlY29uZHMYAyABKA0iLAoGVm1MaXN0EgsKA2lkcxgBIAMoCRIVCg1taXNzaW5nX25vZGVzGAIgAygJIhkKCVZtQ29tbWFuZBIMCgRhcmd2GAEgAygJIkQKD1ZtQ29tbWFuZFJlc3VsdBIOCgZzdGRvdXQYASABKAwSDgoGc3RkZXJyGAIgASgMEhEKCWV4aXRfY29kZRgDIAEoDTLaAwoOU2FuZGJveFNlcnZpY2USSAoFQ2xhaW0SIS5oeXBlcmNvcmUudjEuQ2xhaW1TYW5kYm94UmVxdWVzdBocLmh5cGVyY29yZS52MS5DbGFpbWVkU2FuZGJveBJPCgRMaXN0EiIuaHlwZXJjb3JlLnYxLkxpc3RTYW5kYm94ZXNSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkxpc3RTYW5kYm94ZXNSZXNwb25zZRJKCgZEZWxldGUSGy5oeXBlcmNvcmUudjEuU2FuZGJveFRhcmdldBojLmh5cGVyY29yZS52MS5EZWxldGVTYW5kYm94UmVzcG9uc2USRwoDUnVuEiEuaHlwZXJjb3JlLnYxLlJ1bkluU2FuZGJveFJlcXVlc3QaGy5oeXBlcmNvcmUudjEuU2FuZGJveE91dHB1dDABEkAKCFJlYWRGaWxlEhkuaHlwZXJjb3JlLnYxLlNhbmRib3hGaWxlGhcuaHlwZXJjb3JlLnYxLkZpbGVDaHVuazABElYKCVdyaXRlRmlsZRIlLmh5cGVyY29yZS52MS5Xcml0ZVNhbmRib3hGaWxlUmVxdWVzdBogLmh5cGVyY29yZS52MS5Xcml0ZUZpbGVzUmVzcG9uc2UoAWIGcHJvdG8z", [file_hypercore_v1_files]);
+  fileDesc("ChpoeXBlcmNvcmUvdjEvc2FuZGJveC5wcm90bxIMaHlwZXJjb3JlLnYxIkkKDVNhbmRib3hDbGllbnQSDAoEbmFtZRgBIAEoCRIMCgRyb2xlGAIgASgJEhIKBXNjb3BlGAMgASgJSACIAQFCCAoGX3Njb3BlIp8BChNDbGFpbVNhbmRib3hSZXF1ZXN0EisKBmNsaWVudBgBIAEoCzIbLmh5cGVyY29yZS52MS5TYW5kYm94Q2xpZW50EgwKBHBvb2wYAiABKAkSDwoHbGlmZV9tcxgDIAEoDRINCgV3YWl0cxgEIAEoCBItCghzZXR0aW5ncxgFIAEoCzIbLmh5cGVyY29yZS52MS5DbGFpbVNldHRpbmdzIq8CCg1DbGFpbVNldHRpbmdzEjsKCG1ldGFkYXRhGAEgAygLMikuaHlwZXJjb3JlLnYxLkNsYWltU2V0dGluZ3MuTWV0YWRhdGFFbnRyeRIxCgNlbnYYAiADKAsyJC5oeXBlcmNvcmUudjEuQ2xhaW1TZXR0aW5ncy5FbnZFbnRyeRImCgNlMmIYAyABKAsyGS5oeXBlcmNvcmUudjEuRTJiU2V0dGluZ3MSKQoGZWdyZXNzGAQgASgLMhkuaHlwZXJjb3JlLnYxLkNsYWltRWdyZXNzGi8KDU1ldGFkYXRhRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ARoqCghFbnZFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIl4KC0UyYlNldHRpbmdzEhUKDXRyYWZmaWNfdG9rZW4YASABKAkSEgoKYXV0b19wYXVzZRgCIAEoCBITCgthdXRvX3Jlc3VtZRgDIAEoCBIPCgdsaWZlX21zGAQgASgNIioKC0NsYWltRWdyZXNzEg0KBWFsbG93GAEgAygJEgwKBGRlbnkYAiADKAkiaQoOQ2xhaW1lZFNhbmRib3gSCgoCaWQYASABKAkSDAoEcG9vbBgCIAEoCRIVCg1jbGFpbWVkX2F0X21zGAMgASgBEhEKCWlzX3BhdXNlZBgEIAEoCBITCgt0b2tlbl9uYW1lcxgFIAMoCSLDAQoOU2FuZGJveERldGFpbHMSLQoHc2FuZGJveBgBIAEoCzIcLmh5cGVyY29yZS52MS5DbGFpbWVkU2FuZGJveBItCghzZXR0aW5ncxgCIAEoCzIbLmh5cGVyY29yZS52MS5DbGFpbVNldHRpbmdzEhUKDWV4cGlyZXNfYXRfbXMYAyABKAESEgoKbWlsbGlfY3B1cxgEIAEoDRIUCgxtZW1vcnlfYnl0ZXMYBSABKAESEgoKZGlza19ieXRlcxgGIAEoASLEAQoUTGlzdFNhbmRib3hlc1JlcXVlc3QSKwoGY2xpZW50GAEgASgLMhsuaHlwZXJjb3JlLnYxLlNhbmRib3hDbGllbnQSCgoCaWQYAiABKAkSQgoIbWV0YWRhdGEYAyADKAsyMC5oeXBlcmNvcmUudjEuTGlzdFNhbmRib3hlc1JlcXVlc3QuTWV0YWRhdGFFbnRyeRovCg1NZXRhZGF0YUVudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiSAoVTGlzdFNhbmRib3hlc1Jlc3BvbnNlEi8KCXNhbmRib3hlcxgBIAMoCzIcLmh5cGVyY29yZS52MS5DbGFpbWVkU2FuZGJveCJICg1TYW5kYm94VGFyZ2V0EisKBmNsaWVudBgBIAEoCzIbLmh5cGVyY29yZS52MS5TYW5kYm94Q2xpZW50EgoKAmlkGAIgASgJIhcKFURlbGV0ZVNhbmRib3hSZXNwb25zZSJQChNSdW5JblNhbmRib3hSZXF1ZXN0EisKBnRhcmdldBgBIAEoCzIbLmh5cGVyY29yZS52MS5TYW5kYm94VGFyZ2V0EgwKBGFyZ3MYAiADKAkiVQoNU2FuZGJveE91dHB1dBIOCgZzdGRvdXQYASABKAwSDgoGc3RkZXJyGAIgASgMEhYKCWV4aXRfY29kZRgDIAEoDUgAiAEBQgwKCl9leGl0X2NvZGUiSAoLU2FuZGJveEZpbGUSKwoGdGFyZ2V0GAEgASgLMhsuaHlwZXJjb3JlLnYxLlNhbmRib3hUYXJnZXQSDAoEcGF0aBgCIAEoCSJgChdXcml0ZVNhbmRib3hGaWxlUmVxdWVzdBIqCgVzdGFydBgBIAEoCzIZLmh5cGVyY29yZS52MS5TYW5kYm94RmlsZUgAEg4KBGRhdGEYAiABKAxIAEIJCgdyZXF1ZXN0IjwKD0NyZWF0ZVZtUmVxdWVzdBIUCgxyZXN0b3JlX3Bvb2wYASABKAkSEwoLdHRsX3NlY29uZHMYAiABKA0iHgoQQ3JlYXRlVm1SZXNwb25zZRIKCgJpZBgBIAEoCSJQChRDcmVhdGVWbUdyb3VwUmVxdWVzdBINCgVjb3VudBgBIAEoDRIUCgxyZXN0b3JlX3Bvb2wYAiABKAkSEwoLdHRsX3NlY29uZHMYAyABKA0iLAoGVm1MaXN0EgsKA2lkcxgBIAMoCRIVCg1taXNzaW5nX25vZGVzGAIgAygJIhkKCVZtQ29tbWFuZBIMCgRhcmd2GAEgAygJIkQKD1ZtQ29tbWFuZFJlc3VsdBIOCgZzdGRvdXQYASABKAwSDgoGc3RkZXJyGAIgASgMEhEKCWV4aXRfY29kZRgDIAEoDTLgBAoOU2FuZGJveFNlcnZpY2USSAoFQ2xhaW0SIS5oeXBlcmNvcmUudjEuQ2xhaW1TYW5kYm94UmVxdWVzdBocLmh5cGVyY29yZS52MS5DbGFpbWVkU2FuZGJveBJPCgRMaXN0EiIuaHlwZXJjb3JlLnYxLkxpc3RTYW5kYm94ZXNSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkxpc3RTYW5kYm94ZXNSZXNwb25zZRJACgNHZXQSGy5oeXBlcmNvcmUudjEuU2FuZGJveFRhcmdldBocLmh5cGVyY29yZS52MS5TYW5kYm94RGV0YWlscxJCCgVFbnRlchIbLmh5cGVyY29yZS52MS5TYW5kYm94VGFyZ2V0GhwuaHlwZXJjb3JlLnYxLlNhbmRib3hEZXRhaWxzEkoKBkRlbGV0ZRIbLmh5cGVyY29yZS52MS5TYW5kYm94VGFyZ2V0GiMuaHlwZXJjb3JlLnYxLkRlbGV0ZVNhbmRib3hSZXNwb25zZRJHCgNSdW4SIS5oeXBlcmNvcmUudjEuUnVuSW5TYW5kYm94UmVxdWVzdBobLmh5cGVyY29yZS52MS5TYW5kYm94T3V0cHV0MAESQAoIUmVhZEZpbGUSGS5oeXBlcmNvcmUudjEuU2FuZGJveEZpbGUaFy5oeXBlcmNvcmUudjEuRmlsZUNodW5rMAESVgoJV3JpdGVGaWxlEiUuaHlwZXJjb3JlLnYxLldyaXRlU2FuZGJveEZpbGVSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLldyaXRlRmlsZXNSZXNwb25zZSgBYgZwcm90bzM", [file_hypercore_v1_files]);
 
 /**
  * The client on whose behalf a node calls.
@@ -72,6 +72,11 @@ export type ClaimSandboxRequest = Message<"hypercore.v1.ClaimSandboxRequest"> & 
    * @generated from field: bool waits = 4;
    */
   waits: boolean;
+
+  /**
+   * @generated from field: hypercore.v1.ClaimSettings settings = 5;
+   */
+  settings?: ClaimSettings | undefined;
 };
 
 /**
@@ -80,6 +85,106 @@ export type ClaimSandboxRequest = Message<"hypercore.v1.ClaimSandboxRequest"> & 
  */
 export const ClaimSandboxRequestSchema: GenMessage<ClaimSandboxRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_sandbox, 1);
+
+/**
+ * What a client has chosen for its sandbox.
+ *
+ * @generated from message hypercore.v1.ClaimSettings
+ */
+export type ClaimSettings = Message<"hypercore.v1.ClaimSettings"> & {
+  /**
+   * @generated from field: map<string, string> metadata = 1;
+   */
+  metadata: { [key: string]: string };
+
+  /**
+   * Variables for each command. They are never returned.
+   *
+   * @generated from field: map<string, string> env = 2;
+   */
+  env: { [key: string]: string };
+
+  /**
+   * Absent for a claim through /v1.
+   *
+   * @generated from field: hypercore.v1.E2bSettings e2b = 3;
+   */
+  e2b?: E2bSettings | undefined;
+
+  /**
+   * Absent if the pool's network applies unchanged.
+   *
+   * @generated from field: hypercore.v1.ClaimEgress egress = 4;
+   */
+  egress?: ClaimEgress | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.ClaimSettings.
+ * Use `create(ClaimSettingsSchema)` to create a new message.
+ */
+export const ClaimSettingsSchema: GenMessage<ClaimSettings> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_sandbox, 2);
+
+/**
+ * @generated from message hypercore.v1.E2bSettings
+ */
+export type E2bSettings = Message<"hypercore.v1.E2bSettings"> & {
+  /**
+   * The token that a request to a preview needs. Empty if previews are public.
+   *
+   * @generated from field: string traffic_token = 1;
+   */
+  trafficToken: string;
+
+  /**
+   * @generated from field: bool auto_pause = 2;
+   */
+  autoPause: boolean;
+
+  /**
+   * @generated from field: bool auto_resume = 3;
+   */
+  autoResume: boolean;
+
+  /**
+   * The life after an automatic resume, in milliseconds.
+   *
+   * @generated from field: uint32 life_ms = 4;
+   */
+  lifeMs: number;
+};
+
+/**
+ * Describes the message hypercore.v1.E2bSettings.
+ * Use `create(E2bSettingsSchema)` to create a new message.
+ */
+export const E2bSettingsSchema: GenMessage<E2bSettings> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_sandbox, 3);
+
+/**
+ * Addresses, ranges and domains. An entry of `allow` prevails over one of `deny`.
+ *
+ * @generated from message hypercore.v1.ClaimEgress
+ */
+export type ClaimEgress = Message<"hypercore.v1.ClaimEgress"> & {
+  /**
+   * @generated from field: repeated string allow = 1;
+   */
+  allow: string[];
+
+  /**
+   * @generated from field: repeated string deny = 2;
+   */
+  deny: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.ClaimEgress.
+ * Use `create(ClaimEgressSchema)` to create a new message.
+ */
+export const ClaimEgressSchema: GenMessage<ClaimEgress> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_sandbox, 4);
 
 /**
  * @generated from message hypercore.v1.ClaimedSandbox
@@ -96,6 +201,23 @@ export type ClaimedSandbox = Message<"hypercore.v1.ClaimedSandbox"> & {
    * @generated from field: string pool = 2;
    */
   pool: string;
+
+  /**
+   * @generated from field: double claimed_at_ms = 3;
+   */
+  claimedAtMs: number;
+
+  /**
+   * @generated from field: bool is_paused = 4;
+   */
+  isPaused: boolean;
+
+  /**
+   * Names of the API tokens for which the sandbox has access tokens.
+   *
+   * @generated from field: repeated string token_names = 5;
+   */
+  tokenNames: string[];
 };
 
 /**
@@ -103,7 +225,49 @@ export type ClaimedSandbox = Message<"hypercore.v1.ClaimedSandbox"> & {
  * Use `create(ClaimedSandboxSchema)` to create a new message.
  */
 export const ClaimedSandboxSchema: GenMessage<ClaimedSandbox> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 2);
+  messageDesc(file_hypercore_v1_sandbox, 5);
+
+/**
+ * @generated from message hypercore.v1.SandboxDetails
+ */
+export type SandboxDetails = Message<"hypercore.v1.SandboxDetails"> & {
+  /**
+   * @generated from field: hypercore.v1.ClaimedSandbox sandbox = 1;
+   */
+  sandbox?: ClaimedSandbox | undefined;
+
+  /**
+   * @generated from field: hypercore.v1.ClaimSettings settings = 2;
+   */
+  settings?: ClaimSettings | undefined;
+
+  /**
+   * @generated from field: double expires_at_ms = 3;
+   */
+  expiresAtMs: number;
+
+  /**
+   * @generated from field: uint32 milli_cpus = 4;
+   */
+  milliCpus: number;
+
+  /**
+   * @generated from field: double memory_bytes = 5;
+   */
+  memoryBytes: number;
+
+  /**
+   * @generated from field: double disk_bytes = 6;
+   */
+  diskBytes: number;
+};
+
+/**
+ * Describes the message hypercore.v1.SandboxDetails.
+ * Use `create(SandboxDetailsSchema)` to create a new message.
+ */
+export const SandboxDetailsSchema: GenMessage<SandboxDetails> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_sandbox, 6);
 
 /**
  * @generated from message hypercore.v1.ListSandboxesRequest
@@ -120,6 +284,13 @@ export type ListSandboxesRequest = Message<"hypercore.v1.ListSandboxesRequest"> 
    * @generated from field: string id = 2;
    */
   id: string;
+
+  /**
+   * Only sandboxes whose metadata has all these entries are listed.
+   *
+   * @generated from field: map<string, string> metadata = 3;
+   */
+  metadata: { [key: string]: string };
 };
 
 /**
@@ -127,7 +298,7 @@ export type ListSandboxesRequest = Message<"hypercore.v1.ListSandboxesRequest"> 
  * Use `create(ListSandboxesRequestSchema)` to create a new message.
  */
 export const ListSandboxesRequestSchema: GenMessage<ListSandboxesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 3);
+  messageDesc(file_hypercore_v1_sandbox, 7);
 
 /**
  * @generated from message hypercore.v1.ListSandboxesResponse
@@ -144,7 +315,7 @@ export type ListSandboxesResponse = Message<"hypercore.v1.ListSandboxesResponse"
  * Use `create(ListSandboxesResponseSchema)` to create a new message.
  */
 export const ListSandboxesResponseSchema: GenMessage<ListSandboxesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 4);
+  messageDesc(file_hypercore_v1_sandbox, 8);
 
 /**
  * @generated from message hypercore.v1.SandboxTarget
@@ -166,7 +337,7 @@ export type SandboxTarget = Message<"hypercore.v1.SandboxTarget"> & {
  * Use `create(SandboxTargetSchema)` to create a new message.
  */
 export const SandboxTargetSchema: GenMessage<SandboxTarget> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 5);
+  messageDesc(file_hypercore_v1_sandbox, 9);
 
 /**
  * @generated from message hypercore.v1.DeleteSandboxResponse
@@ -179,7 +350,7 @@ export type DeleteSandboxResponse = Message<"hypercore.v1.DeleteSandboxResponse"
  * Use `create(DeleteSandboxResponseSchema)` to create a new message.
  */
 export const DeleteSandboxResponseSchema: GenMessage<DeleteSandboxResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 6);
+  messageDesc(file_hypercore_v1_sandbox, 10);
 
 /**
  * @generated from message hypercore.v1.RunInSandboxRequest
@@ -201,7 +372,7 @@ export type RunInSandboxRequest = Message<"hypercore.v1.RunInSandboxRequest"> & 
  * Use `create(RunInSandboxRequestSchema)` to create a new message.
  */
 export const RunInSandboxRequestSchema: GenMessage<RunInSandboxRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 7);
+  messageDesc(file_hypercore_v1_sandbox, 11);
 
 /**
  * @generated from message hypercore.v1.SandboxOutput
@@ -228,7 +399,7 @@ export type SandboxOutput = Message<"hypercore.v1.SandboxOutput"> & {
  * Use `create(SandboxOutputSchema)` to create a new message.
  */
 export const SandboxOutputSchema: GenMessage<SandboxOutput> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 8);
+  messageDesc(file_hypercore_v1_sandbox, 12);
 
 /**
  * @generated from message hypercore.v1.SandboxFile
@@ -250,7 +421,7 @@ export type SandboxFile = Message<"hypercore.v1.SandboxFile"> & {
  * Use `create(SandboxFileSchema)` to create a new message.
  */
 export const SandboxFileSchema: GenMessage<SandboxFile> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 9);
+  messageDesc(file_hypercore_v1_sandbox, 13);
 
 /**
  * @generated from message hypercore.v1.WriteSandboxFileRequest
@@ -279,7 +450,7 @@ export type WriteSandboxFileRequest = Message<"hypercore.v1.WriteSandboxFileRequ
  * Use `create(WriteSandboxFileRequestSchema)` to create a new message.
  */
 export const WriteSandboxFileRequestSchema: GenMessage<WriteSandboxFileRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 10);
+  messageDesc(file_hypercore_v1_sandbox, 14);
 
 /**
  * @generated from message hypercore.v1.CreateVmRequest
@@ -305,7 +476,7 @@ export type CreateVmRequest = Message<"hypercore.v1.CreateVmRequest"> & {
  * Use `create(CreateVmRequestSchema)` to create a new message.
  */
 export const CreateVmRequestSchema: GenMessage<CreateVmRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 11);
+  messageDesc(file_hypercore_v1_sandbox, 15);
 
 /**
  * @generated from message hypercore.v1.CreateVmResponse
@@ -322,7 +493,7 @@ export type CreateVmResponse = Message<"hypercore.v1.CreateVmResponse"> & {
  * Use `create(CreateVmResponseSchema)` to create a new message.
  */
 export const CreateVmResponseSchema: GenMessage<CreateVmResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 12);
+  messageDesc(file_hypercore_v1_sandbox, 16);
 
 /**
  * @generated from message hypercore.v1.CreateVmGroupRequest
@@ -355,7 +526,7 @@ export type CreateVmGroupRequest = Message<"hypercore.v1.CreateVmGroupRequest"> 
  * Use `create(CreateVmGroupRequestSchema)` to create a new message.
  */
 export const CreateVmGroupRequestSchema: GenMessage<CreateVmGroupRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 13);
+  messageDesc(file_hypercore_v1_sandbox, 17);
 
 /**
  * @generated from message hypercore.v1.VmList
@@ -379,7 +550,7 @@ export type VmList = Message<"hypercore.v1.VmList"> & {
  * Use `create(VmListSchema)` to create a new message.
  */
 export const VmListSchema: GenMessage<VmList> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 14);
+  messageDesc(file_hypercore_v1_sandbox, 18);
 
 /**
  * @generated from message hypercore.v1.VmCommand
@@ -398,7 +569,7 @@ export type VmCommand = Message<"hypercore.v1.VmCommand"> & {
  * Use `create(VmCommandSchema)` to create a new message.
  */
 export const VmCommandSchema: GenMessage<VmCommand> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 15);
+  messageDesc(file_hypercore_v1_sandbox, 19);
 
 /**
  * @generated from message hypercore.v1.VmCommandResult
@@ -427,7 +598,7 @@ export type VmCommandResult = Message<"hypercore.v1.VmCommandResult"> & {
  * Use `create(VmCommandResultSchema)` to create a new message.
  */
 export const VmCommandResultSchema: GenMessage<VmCommandResult> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 16);
+  messageDesc(file_hypercore_v1_sandbox, 20);
 
 /**
  * The sandboxes of one node. Only between nodes. Implemented in agent/sandboxes/calls/node_sandboxes.ts.
@@ -452,6 +623,24 @@ export const SandboxService: GenService<{
     methodKind: "unary";
     input: typeof ListSandboxesRequestSchema;
     output: typeof ListSandboxesResponseSchema;
+  },
+  /**
+   * @generated from rpc hypercore.v1.SandboxService.Get
+   */
+  get: {
+    methodKind: "unary";
+    input: typeof SandboxTargetSchema;
+    output: typeof SandboxDetailsSchema;
+  },
+  /**
+   * Returns once the sandbox can serve a step. Resumes a paused sandbox that has `auto_resume`.
+   *
+   * @generated from rpc hypercore.v1.SandboxService.Enter
+   */
+  enter: {
+    methodKind: "unary";
+    input: typeof SandboxTargetSchema;
+    output: typeof SandboxDetailsSchema;
   },
   /**
    * @generated from rpc hypercore.v1.SandboxService.Delete

@@ -1,0 +1,45 @@
+import { createHmac } from "node:crypto";
+import { sha256 } from "../../../runtime/lib/digests.ts";
+import { LOCAL, type Principal } from "../../rpc/principal.ts";
+import { isSameToken } from "../token.ts";
+import type { ApiTokens, Credential } from "../tokens/api_tokens.ts";
+
+export interface AccessTokensOptions {
+  tokens: Pick<ApiTokens, "credentialOf">;
+  /** The token in the data directory. Undefined if the API requires no token. */
+  localToken: string | undefined;
+}
+
+/**
+ * The tokens with which an SDK enters one sandbox. Each is derived from an API token and the sandbox's id, so any
+ * node can check it, nothing is stored, and it ends with that API token.
+ */
+export class AccessTokens {
+  readonly #options: AccessTokensOptions;
+
+  constructor(options: AccessTokensOptions) {
+    this.#options = options;
+  }
+
+  /** Returns the access token of the API token with this name. If that is not valid, no node accepts the result. */
+  tokenFor(name: string, sandboxId: string): string {
+    return derive(name, { sandboxId, hash: this.#credentialOf(name)?.hash ?? new Uint8Array() });
+  }
+
+  /** Returns the owner of the API token from which an access token was derived, as long as both are valid. */
+  principalOf(given: string, sandboxId: string): Principal | undefined {
+    const name = given.slice(0, Math.max(given.lastIndexOf(":"), 0));
+    const known = this.#credentialOf(name);
+    return known && isSameToken(given, derive(name, { ...known, sandboxId })) ? known.principal : undefined;
+  }
+
+  #credentialOf(name: string): Credential | undefined {
+    const { tokens, localToken } = this.#options;
+    if (name !== LOCAL.name || localToken === undefined) return tokens.credentialOf(name);
+    return { principal: LOCAL, hash: sha256(localToken) };
+  }
+}
+
+function derive(name: string, { sandboxId, hash }: { sandboxId: string; hash: Uint8Array }): string {
+  return `${name}:${createHmac("sha256", hash).update(`envd ${sandboxId}`).digest("base64url")}`;
+}

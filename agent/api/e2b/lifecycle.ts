@@ -1,0 +1,144 @@
+/** E2B's REST calls, which create, describe and end sandboxes. agent/sandboxes/calls/ does the work. */
+
+import { type NewSandbox, NewSandboxSchema } from "../../../proto/gen/e2b/rest_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { ClusterSandboxes, Details, OpenSandbox, SandboxCall } from "../../sandboxes/calls/mod.ts";
+import type { ClaimSettings } from "../../sandboxes/pools/claim_files.ts";
+import { DEFAULT_LIFE_MS, MAX_LIFE_MS } from "../../scheduling/pools/pool_request.ts";
+import { HttpError } from "../http/http_error.ts";
+import { type AppContext, readRequest } from "../http/route.ts";
+import type { AccessTokens } from "./access_tokens.ts";
+import { ENVD_VERSION } from "./envd/mod.ts";
+import { fromE2bId, toE2bId } from "./ids.ts";
+import { withoutLacks } from "./lacks.ts";
+import { Listing, MAX_PAGE_SIZE } from "./listing.ts";
+
+const EVERYWHERE = "0.0.0.0/0";
+/** Without a domain, an SDK would send a sandbox's id and traffic token to E2B's own hosts. */
+const NO_DOMAIN = "previews-are-off.invalid";
+const BODY = { mayBeEmpty: true, prepare: withoutLacks };
+
+export interface LifecycleOptions {
+  sandboxes: Pick<ClusterSandboxes, "pool" | "claim" | "list" | "open">;
+  access: AccessTokens;
+  /** Returns the domain under which sandboxes have host names; undefined while they have none. */
+  domain(): string | undefined;
+}
+
+export type Handler = (c: AppContext, call: SandboxCall & LifecycleOptions) => Promise<Response>;
+
+/** The calls by method and path. Each path also works after `/v2`. */
+export const LIFECYCLE: Readonly<Record<string, Handler>> = {
+  "POST /sandboxes": create,
+  "GET /sandboxes": list,
+  "GET /sandboxes/:id": async (c, call) => c.json(describe(await (await open(c, call)).get(), call)),
+  "DELETE /sandboxes/:id": async (c, call) => {
+    await (await open(c, call)).delete();
+    return c.body(null, 204);
+  },
+};
+
+async function create(c: AppContext, call: SandboxCall & LifecycleOptions): Promise<Response> {
+  const { sandboxes, client, signal } = call;
+  if (c.req.header("idempotency-key") !== undefined) {
+    throw new HttpError(
+      400,
+      'Cannot create a sandbox: leave out "Idempotency-Key", because Hypercore lacks it',
+    );
+  }
+  const request = await readRequest(c, NewSandboxSchema, BODY);
+  const lifeMs = lifeOf(request);
+  const pool = sandboxes.pool(request.templateId, client);
+  c.set("object", pool);
+  const settings = settingsOf(request, lifeMs);
+  const id = await sandboxes.claim({ client, signal, pool, lifeMs, settings });
+  return c.json(credentials({ id, pool, settings }, call), 201);
+}
+
+async function list(c: AppContext, call: SandboxCall & LifecycleOptions): Promise<Response> {
+  const hasPages = c.req.path.startsWith("/v2/");
+  const listing = new Listing({ ...!hasPages && { state: ["running"] }, ...c.req.queries() });
+  const { sandboxes, missingNodes } = await call.sandboxes.list(call, listing.metadata);
+  // The response has no way to say that it is incomplete.
+  if (missingNodes.length > 0) {
+    throw new HttpError(
+      503,
+      `Cannot list the sandboxes: node "${missingNodes[0]}" does not respond; try again`,
+    );
+  }
+  const { sandboxes: page, nextToken } = listing.page(sandboxes);
+  if (nextToken !== undefined && !hasPages) {
+    throw new HttpError(400, `Cannot list over ${MAX_PAGE_SIZE} sandboxes at once: use /v2/sandboxes`);
+  }
+  const described = await Promise.all(page.map(async ({ id }) => {
+    try {
+      return [describe(await (await call.sandboxes.open(id, call)).get(), call)];
+    } catch (error) {
+      if (error instanceof RuntimeError && error.code === "not-found") return [];
+      throw error;
+    }
+  }));
+  return c.json(described.flat(), 200, nextToken === undefined ? {} : { "x-next-token": nextToken });
+}
+
+async function open(c: AppContext, call: SandboxCall & LifecycleOptions): Promise<OpenSandbox> {
+  const sandbox = await call.sandboxes.open(fromE2bId(c.req.param("id") ?? ""), call);
+  c.set("object", sandbox.pool);
+  return sandbox;
+}
+
+/** Returns the life in milliseconds that a request asks for. A timeout of 0 lets the sandbox expire at once. */
+function lifeOf({ timeout }: { timeout?: number }): number {
+  const lifeMs = timeout === undefined ? DEFAULT_LIFE_MS : Math.max(timeout * 1_000, 1);
+  if (lifeMs <= MAX_LIFE_MS) return lifeMs;
+  throw new HttpError(400, `Cannot accept "timeout": it must be at most ${MAX_LIFE_MS / 1_000} seconds`);
+}
+
+function settingsOf(request: NewSandbox, lifeMs: number): ClaimSettings {
+  const { metadata, envVars: env, autoPause, autoResume, allowInternetAccess, network } = request;
+  const { allowOut: allow = [], denyOut = [], allowPublicTraffic } = network ?? {};
+  const deny = allowInternetAccess === false ? [...new Set([...denyOut, EVERYWHERE])] : denyOut;
+  const trafficToken = allowPublicTraffic === false ? crypto.getRandomValues(new Uint8Array(32)).toHex() : "";
+  return {
+    metadata,
+    env,
+    e2b: { trafficToken, autoPause, autoResume: autoResume?.enabled ?? false, lifeMs },
+    egress: allow.length + deny.length > 0 ? { allow, deny } : undefined,
+  };
+}
+
+function identify({ id, pool }: { id: string; pool: string }, { domain }: LifecycleOptions): object {
+  // `clientID` has no meaning any more, but the Python SDK requires it.
+  const fixed = { clientID: "hypercore", envdVersion: ENVD_VERSION };
+  return { sandboxID: toE2bId(id), templateID: pool, alias: pool, domain: domain() ?? NO_DOMAIN, ...fixed };
+}
+
+/** Returns what an SDK needs to enter a sandbox. */
+function credentials(
+  { id, pool, settings }: { id: string; pool: string; settings: ClaimSettings },
+  call: SandboxCall & LifecycleOptions,
+): object {
+  return {
+    ...identify({ id, pool }, call),
+    envdAccessToken: call.access.tokenFor(call.client.name, id),
+    trafficAccessToken: settings.e2b?.trafficToken || undefined,
+  };
+}
+
+function describe(details: Details, options: LifecycleOptions): object {
+  const { sandbox, settings: { metadata, e2b, egress }, expiresAtMs } = details;
+  return {
+    ...identify(sandbox, options),
+    state: sandbox.isPaused ? "paused" : "running",
+    startedAt: new Date(sandbox.claimedAtMs),
+    endAt: new Date(expiresAtMs),
+    cpuCount: Math.ceil(details.milliCpus / 1_000),
+    memoryMB: Math.round(details.memoryBytes / 2 ** 20),
+    diskSizeMB: Math.round(details.diskBytes / 2 ** 20),
+    metadata,
+    lifecycle: { onTimeout: e2b?.autoPause ? "pause" : "kill", autoResume: e2b?.autoResume ?? false },
+    network: { allowPublicTraffic: !e2b?.trafficToken, allowOut: egress?.allow, denyOut: egress?.deny },
+    pausedRetentionSeconds: null,
+    expiresAt: null,
+  };
+}
