@@ -192,7 +192,7 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
   const e2b = {
     sandboxes: options.sandboxes,
     access: new AccessTokens({ tokens, localToken: token }),
-    domain: () => undefined,
+    domain: () => node.settings.current.e2bHosts?.length ? node.settings.current.baseDomain : undefined,
     guard,
     audit,
     log,

@@ -3,6 +3,7 @@
 import { type NewSandbox, NewSandboxSchema } from "../../../proto/gen/e2b/rest_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterSandboxes, Details, OpenSandbox, SandboxCall } from "../../sandboxes/calls/mod.ts";
+import { parseEgress } from "../../sandboxes/egress/lists.ts";
 import type { ClaimSettings } from "../../sandboxes/pools/claim_files.ts";
 import { DEFAULT_LIFE_MS, MAX_LIFE_MS } from "../../scheduling/pools/pool_request.ts";
 import { HttpError } from "../http/http_error.ts";
@@ -103,7 +104,7 @@ function settingsOf(request: NewSandbox, lifeMs: number): ClaimSettings {
     metadata,
     env,
     e2b: { trafficToken, autoPause, autoResume: autoResume?.enabled ?? false, lifeMs },
-    egress: allow.length + deny.length > 0 ? { allow, deny } : undefined,
+    egress: parseEgress({ allow, deny }, { allow: "network.allowOut", deny: "network.denyOut" }),
   };
 }
 

@@ -79,7 +79,9 @@ export class NodeSandboxes implements SandboxNode {
       secret: newSecret(),
       lifeMs: lifeMs || undefined,
     };
-    const sandbox = waits ? await sandboxes.claim(pool, request, signal) : await sandboxes.tryClaim(pool, request);
+    const sandbox = waits
+      ? await sandboxes.claim(pool, request, signal)
+      : await sandboxes.tryClaim(pool, request);
     return { id: sandbox === undefined ? "" : sandboxId(sandbox) };
   }
 
