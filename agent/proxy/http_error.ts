@@ -40,8 +40,17 @@ export type OwnStatus = keyof typeof REASON_PHRASES;
  *   client connected to.
  * - `protected`: the forwarding node applied a different password or allow list than this node has for the
  *   route.
+ * - `no-sandbox`: no sandbox with previews has the id in the host name.
  */
-export type HopRefusal = "not-here" | "unreachable" | "closed" | "dropped" | "asleep" | "busy" | "protected";
+export type HopRefusal =
+  | "not-here"
+  | "unreachable"
+  | "closed"
+  | "dropped"
+  | "asleep"
+  | "busy"
+  | "protected"
+  | "no-sandbox";
 
 /** Describes why a failed request may succeed on a retry, and which workload the request waits for. */
 export interface Retry {
@@ -76,6 +85,8 @@ export interface HttpErrorOptions extends ErrorOptions {
   location?: string;
   retry?: Retry;
   workload?: string;
+  /** Makes the JSON body that of E2B's errors, with these fields besides `code` and `message`. */
+  details?: object;
 }
 
 /**
@@ -87,6 +98,7 @@ export class HttpError extends Error {
   readonly hop?: HopRefusal;
   readonly retryAfterSeconds: number;
   readonly location?: string;
+  readonly details?: object;
   /**
    * Set if the failed HTTP request may wait and be retried. A retry is possible only if the request has had
    * no effect, and no part of its body was lost.
@@ -101,6 +113,7 @@ export class HttpError extends Error {
     super(reason, options);
     this.retryAfterSeconds = options.retryAfterSeconds ?? 1;
     this.location = options.location;
+    this.details = options.details;
     this.hop = options.hop;
     this.retry = options.retry;
     this.workload = options.workload;

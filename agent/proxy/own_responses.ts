@@ -46,7 +46,7 @@ async function createApp(): Promise<App> {
     import("hono/html"),
   ]);
   return new Hono<{ Bindings: HttpError }>().get("/", (c) => {
-    const { status, message, location, retryAfterSeconds } = c.env;
+    const { status, message, location, retryAfterSeconds, details } = c.env;
     c.status(status);
     c.header("Cache-Control", "no-store");
     if (status === 200) return c.text(message);
@@ -56,10 +56,9 @@ async function createApp(): Promise<App> {
     const title = REASON_PHRASES[status];
     const json = "application/json";
     if (accepts(c, { header: "Accept", supports: [json, "text/html"], default: json }) === json) {
+      const body = details ? { code: status, message, ...details } : { error: message, status, title };
       // The JSON ends with a line break, so that it displays well in a terminal.
-      return c.body(`${JSON.stringify({ error: message, status, title })}\n`, {
-        headers: { "Content-Type": json },
-      });
+      return c.body(`${JSON.stringify(body)}\n`, { headers: { "Content-Type": json } });
     }
     const heading = `${status} ${title}`;
     const advice = status >= 502 && status <= 504

@@ -1,3 +1,4 @@
+import type { RelayKeys } from "../../runtime/contract/relay.ts";
 import type { KeyPair } from "../../runtime/deno/listeners.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ProxyLimits } from "./limits.ts";
@@ -104,7 +105,23 @@ export interface Route extends Destination {
   responseTimeoutMs?: number;
   /** Overrides {@linkcode ProxyLimits.idleTimeoutMs} for this route. */
   idleTimeoutMs?: number;
+  /** Set on the route to the agent's listener for E2B's calls, which accepts only requests with this key. */
+  proxyKey?: string;
+  /** Set on the route to a sandbox of this node. The upstream is then the relay in the sandbox's helper. */
+  sandbox?: RoutedSandbox;
 }
+
+export interface RoutedSandbox {
+  /** The whole id, as in the sandbox's host names. */
+  id: string;
+  /** The token that each request must have; empty if the previews are public. */
+  trafficToken: string;
+  /** Whether the sandbox is paused, and a request does not resume it. */
+  isPaused: boolean;
+  keys: RelayKeys;
+}
+
+export type RelayedSandboxPort = Pick<RoutedSandbox, "id" | "keys"> & { port: number };
 
 /**
  * A service with any number of replicas. Requests for the service's host names are distributed among the

@@ -150,7 +150,7 @@ export class ClusterRoutes {
     return true;
   }
 
-  /** Returns a string with every property of a node that `#upstream` reads, for detecting changes. */
+  /** Returns a string with every property of a node that `upstreamOf` reads, for detecting changes. */
   #endpointOf(nodeId: string): string {
     const member = this.#options.membership.members().get(nodeId);
     if (member === undefined) return "";
@@ -168,7 +168,7 @@ export class ClusterRoutes {
         if (target.kind === "local") return [];
         const { nodeId } = target;
         this.#usedEndpoints.getOrInsertComputed(nodeId, () => this.#endpointOf(nodeId));
-        return this.#upstream(nodeId, hostPort) ?? [];
+        return this.upstreamOf(nodeId, hostPort) ?? [];
       });
     const elsewhere = new Map<string, Upstream[]>();
     const routes: Route[] = [];
@@ -198,7 +198,7 @@ export class ClusterRoutes {
    * Returns where to forward requests for the workloads on another node. Undefined if that node does not
    * accept forwarded requests.
    */
-  #upstream(nodeId: string, hostPort: number): Upstream | undefined {
+  upstreamOf(nodeId: string, hostPort: number): Upstream | undefined {
     const member = this.#options.membership.members().get(nodeId);
     if (member === undefined) {
       const { address } = this.#options.core.agentlessProxy(nodeId);

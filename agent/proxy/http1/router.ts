@@ -1,5 +1,6 @@
 import { type Authority, parseAuthority } from "../routing/authority.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
+import { isE2bHost } from "../e2b/hosts.ts";
 import { forwardedOrigin, reportedOrigin, type TrustedProxies } from "../routing/forwarded.ts";
 import { type HopField, hopLine, parseHopField, parseOverrides } from "../hop/protocol.ts";
 import { equalsIgnoreCase, latin1, latin1Bytes } from "./bytes.ts";
@@ -81,6 +82,7 @@ export class Http1Router {
       target: latin1(buffer, head.targetStart, head.targetEnd),
       clients: context.clients.of(fieldsOf(this.#fields), client),
       header: (name) => valuesOf(head, buffer, name).join(),
+      isForwarded: client.hop !== undefined,
     }, context);
     this.#responseEdits = admission.responseEdits;
     if (admission.requestEdits) {
@@ -116,7 +118,7 @@ export class Http1Router {
       this.#forwarding = latin1Bytes(this.#ownLines + forwardingFields(this.#origin, host));
     }
     if (this.#host === "") throw new HttpError(400, "empty Host");
-    if (isHop) return this.#localRoute();
+    if (isHop) return isE2bHost(this.#authority, this.context.routes) ? undefined : this.#localRoute();
     const { sites } = this.context;
     if (sites.mayAnswer(this.client)) {
       const path = latin1(buffer, head.targetStart, head.targetEnd);
@@ -198,7 +200,9 @@ export class Http1Router {
   #localRoute(): ChosenRoute {
     const { id, hostPort, isTunnel, protections } = this.#origin;
     const route = this.context.routes.lookupLocal(hostPort, id);
-    if (!route) throw new HttpError(421, "the workload does not run on this node", { hop: "not-here" });
+    if (!route || route.sandbox || route.proxyKey) {
+      throw new HttpError(421, "the workload does not run on this node", { hop: "not-here" });
+    }
     if (route.protections !== undefined && route.protections !== protections) {
       throw new HttpError(421, "the nodes disagree about the password or allow list of this route", {
         hop: "protected",

@@ -1,5 +1,5 @@
 import type { PathRule, StickyCookie } from "../rules/path_rule.ts";
-import type { Destination, Outage, Route, Service } from "../types.ts";
+import type { Destination, Outage, RelayedSandboxPort, Route, Service } from "../types.ts";
 import type { Balancer, Load } from "./balancer.ts";
 
 /** Route of a request after load balancing. */
@@ -8,6 +8,8 @@ export interface ChosenRoute extends Route {
   isTunnel?: boolean;
   /** The chosen replica of a service; absent if the request is for a single workload. */
   replica?: RoutedReplica;
+  /** The port that a preview is for. */
+  relayed?: RelayedSandboxPort;
 }
 
 /** A replica of a service in a worker's route table. */

@@ -1,5 +1,6 @@
 import type { Authority } from "./authority.ts";
 import type { Balancer } from "./balancer.ts";
+import { isE2bHost } from "../e2b/hosts.ts";
 import { HttpError } from "../http_error.ts";
 import { type ChosenRoute, ReplicaSet } from "./replica_set.ts";
 import { HostRules } from "../rules/host_rules.ts";
@@ -50,6 +51,9 @@ export interface RouteTableOptions extends Omit<RouteGroup, "routes"> {
 /** Default value of the Retry-After field, seconds. */
 const RETRY_AFTER_SECONDS = 5;
 
+/** What E2B's host names lead to. It sends their requests to `admit`, like those of any host name with rules. */
+const E2B_HOST = new HostRules<Target>();
+
 /** Maps host names to workloads and services, per host port. See {@linkcode PortRoutes} for conflicts between names. */
 export class RouteTable {
   readonly #ports = new Map<number, PortRoutes>();
@@ -63,6 +67,7 @@ export class RouteTable {
   baseDomain?: string;
   suspendedBaseDomain?: string;
   areUrlsPublic?: boolean;
+  e2bHosts?: readonly string[];
 
   /** Creates a table with a single route group. */
   constructor(routes: readonly Route[], { baseDomain, balancer, ...group }: RouteTableOptions = {}) {
@@ -212,6 +217,7 @@ export class RouteTable {
   }
 
   #find(hostPort: number, authority: Authority): Host | undefined {
+    if (isE2bHost(authority, this)) return E2B_HOST;
     const port = this.#ports.get(hostPort);
     if (!port) return undefined;
     const found = this.#isName(authority) ? port.labels.get(authority.label) : undefined;

@@ -1,4 +1,6 @@
 import type { WorkerContext } from "../context.ts";
+import { admitE2b } from "../e2b/admission.ts";
+import { isE2bHost } from "../e2b/hosts.ts";
 import { HttpError, rerouted } from "../http_error.ts";
 import type { Authority } from "../routing/authority.ts";
 import type { ChosenRoute } from "../routing/replica_set.ts";
@@ -31,6 +33,8 @@ export interface RuledRequest {
    * header is absent.
    */
   header(name: string): string;
+  /** Whether another node has forwarded the request, which happens only to previews. */
+  isForwarded?: boolean;
 }
 
 /** How to forward a request that has passed the host name's rules. */
@@ -60,6 +64,7 @@ type Context = Pick<WorkerContext, "routes" | "passwords">;
  */
 export async function admit(request: RuledRequest, context: Context): Promise<Admission> {
   const { hostPort, authority, target } = request;
+  if (isE2bHost(authority, context.routes)) return admitE2b(request, context.routes);
   const rules = context.routes.rulesOf(hostPort, authority);
   if (rules === undefined) throw context.routes.refusal(hostPort, authority, Date.now());
   const queryAt = target.includes("?") ? target.indexOf("?") : target.length;

@@ -1,6 +1,7 @@
 import { writeAll } from "../../../runtime/lib/streams.ts";
 import type { WorkerContext } from "../context.ts";
 import type { PeerUpstream, Upstream } from "../types.ts";
+import { unknownSandbox } from "../e2b/errors.ts";
 import { MembershipRefused } from "../hop/dialer.ts";
 import { equalsIgnoreCase, latin1, latin1Bytes } from "../http1/bytes.ts";
 import { type Framing, framingOf } from "../http1/content.ts";
@@ -189,7 +190,9 @@ export class Exchange {
 
   #takeIdle(): UpstreamConnection | undefined {
     const { context, client, upgrade, isSafe } = this.options;
-    const connection = upgrade ? undefined : context.upstreams.takeIdle(this.upstream, { fresh: !isSafe });
+    const connection = upgrade
+      ? undefined
+      : context.upstreams.takeIdle(this.upstream, { fresh: !isSafe, relayed: this.route.relayed });
     connection?.slot?.assign(client, workloadOf(this.route));
     return connection;
   }
@@ -201,7 +204,12 @@ export class Exchange {
     const poolUser = { client, workload: workloadOf(this.route) };
     context.stale.awaiting.add(this);
     try {
-      return await context.upstreams.connect(this.upstream, { signal, isHttp2, poolUser });
+      return await context.upstreams.connect(this.upstream, {
+        signal,
+        isHttp2,
+        poolUser,
+        relayed: this.route.relayed,
+      });
     } finally {
       context.stale.awaiting.delete(this);
       this.#connecting = undefined;
@@ -313,7 +321,7 @@ export class Exchange {
       const refusal = latin1(connection.source.buffer, response.hopStart, response.hopEnd);
       if (refusal !== "") {
         this.#skipResponse(connection, headEnd);
-        throw refusalOf(refusal as HopRefusal);
+        throw refusal === "no-sandbox" ? unknownSandbox(this.route.id) : refusalOf(refusal as HopRefusal);
       }
       context.counters.hopsSent++;
     }
@@ -587,7 +595,7 @@ function leadsTo(route: ChosenRoute, upstream: Upstream): boolean {
 function retryReason(error: HttpError, upstream: Upstream): Retry["reason"] | undefined {
   if (error.hop === "asleep" || error instanceof UpstreamFull) return undefined;
   if (error.hop === "busy") return "switching";
-  const isRefused = error.hop === "closed" || error.hop === "dropped" ||
+  const isRefused = error.hop === "closed" || error.hop === "dropped" || error.hop === "no-sandbox" ||
     error.cause instanceof MembershipRefused;
   return upstream.kind === "tcp" || isRefused ? "refused" : "switching";
 }

@@ -1,8 +1,9 @@
+import { enterRelay } from "../e2b/relay.ts";
 import { MembershipRefused } from "../hop/dialer.ts";
 import { MuxStream, SessionLost } from "../hop/mux/stream.ts";
 import { type HopSessions, keyOfPeer } from "../hop/sessions.ts";
 import { Http2WorkloadConn } from "../http2/workload_conn.ts";
-import { Undelivered } from "../http_error.ts";
+import { HttpError, Undelivered } from "../http_error.ts";
 import type { BufferPool } from "../io/buffers.ts";
 import { closeQuietly, type Conn, type WriteHalf } from "../io/conn.ts";
 import type { Deadlines, Watched } from "../io/deadlines.ts";
@@ -10,7 +11,7 @@ import { Source } from "../io/source.ts";
 import type { ProxyLimits } from "../limits.ts";
 import { FairPool, type PoolSlot, type PoolUser } from "../io/fair_pool.ts";
 import { type Attempt, LocalWorkload, type LocalWorkloads } from "../sleep/local_workloads.ts";
-import type { PeerUpstream, Upstream } from "../types.ts";
+import type { PeerUpstream, RelayedSandboxPort, Upstream } from "../types.ts";
 
 export interface UpstreamPoolOptions {
   limits: ProxyLimits;
@@ -31,6 +32,13 @@ export class UpstreamFull extends Undelivered {
   constructor() {
     super(503, UPSTREAM_FULL);
   }
+}
+
+interface ConnectOptions {
+  poolUser: PoolUser;
+  signal?: AbortSignal;
+  isHttp2?: boolean;
+  relayed?: RelayedSandboxPort;
 }
 
 /** Connections to one upstream address. */
@@ -61,6 +69,8 @@ export class UpstreamConnection implements Watched {
   slot?: PoolSlot;
   /** Whether the connection was evicted to free a pool slot for another client or workload. */
   isEvicted = false;
+  /** The port that the connection leads to, if the upstream is the relay of a sandbox. */
+  relayed?: RelayedSandboxPort;
 
   constructor(
     conn: Conn,
@@ -147,17 +157,21 @@ export class UpstreamPool {
    * Removes an idle connection to an upstream from the pool and returns it; undefined if there is none. With `fresh`, returns only
    * a connection that was used recently.
    */
-  takeIdle(upstream: Upstream, { fresh }: { fresh: boolean }): UpstreamConnection | undefined {
+  takeIdle(
+    upstream: Upstream,
+    { fresh, relayed }: { fresh: boolean; relayed?: RelayedSandboxPort },
+  ): UpstreamConnection | undefined {
     const { idle } = this.#target(upstream);
     while (idle.length > 0 && !idle[idle.length - 1].isReusable) idle[idle.length - 1].close();
-    if (fresh && idle.length > 0 && !this.#isFresh(idle[idle.length - 1])) return undefined;
-    const conn = idle.pop();
-    if (conn) {
-      if (conn.conn instanceof MuxStream) conn.conn.askIfSilent();
-      conn.reused = true;
-      conn.deadlineMs = Infinity;
-      conn.target.workload.inUse++;
-    }
+    const at = idle.findLastIndex((each) =>
+      each.relayed?.port === relayed?.port && each.relayed?.id === relayed?.id
+    );
+    if (at < 0 || (fresh && !this.#isFresh(idle[at]))) return undefined;
+    const conn = at === idle.length - 1 ? idle.pop()! : idle.splice(at, 1)[0];
+    if (conn.conn instanceof MuxStream) conn.conn.askIfSilent();
+    conn.reused = true;
+    conn.deadlineMs = Infinity;
+    conn.target.workload.inUse++;
     return conn;
   }
 
@@ -182,7 +196,7 @@ export class UpstreamPool {
    */
   async connect(
     upstream: Upstream,
-    { poolUser, signal, isHttp2 = false }: { poolUser: PoolUser; signal?: AbortSignal; isHttp2?: boolean },
+    { poolUser, signal, isHttp2 = false, relayed }: ConnectOptions,
   ): Promise<UpstreamConnection> {
     const target = this.#target(upstream);
     const { limits, workloads } = this.options;
@@ -200,11 +214,13 @@ export class UpstreamPool {
     signal?.addEventListener("abort", stop, { once: true });
     try {
       const dialed = await this.#dial(upstream, { signal: timeout.signal, client: poolUser.client });
+      if (relayed) await enterRelay(dialed, relayed, timeout.signal);
       const conn = isHttp2 && upstream.kind === "tcp"
         ? new Http2WorkloadConn(dialed, (isBusy) => this.setLasting(upstreamConn, !isBusy))
         : dialed;
       const upstreamConn = new UpstreamConnection(conn, target, this, this.options.buffers);
       upstreamConn.slot = slot;
+      upstreamConn.relayed = relayed;
       opening.opened(upstreamConn);
       this.options.deadlines.add(upstreamConn);
       return upstreamConn;
@@ -213,7 +229,7 @@ export class UpstreamPool {
       workloads.leave(target.workload);
       signal?.throwIfAborted();
       if (timeout.signal.reason instanceof UpstreamFull) throw timeout.signal.reason;
-      if (error instanceof Undelivered) throw error;
+      if (error instanceof HttpError) throw error;
       const options = { cause: error };
       const isPeer = upstream.kind === "peer";
       if (timeout.signal.aborted) {

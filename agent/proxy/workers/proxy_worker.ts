@@ -271,11 +271,11 @@ export class ProxyWorker {
   }
 
   setSiteSettings(
-    { baseDomain, suspendedBaseDomain, areUrlsPublic, hstsSeconds, trustedProxies: trusted = [] }:
+    { baseDomain, suspendedBaseDomain, areUrlsPublic, e2bHosts, hstsSeconds, trustedProxies: trusted = [] }:
       SiteSettings,
   ): void {
     const context = this.#context;
-    Object.assign(context.routes, { baseDomain, suspendedBaseDomain, areUrlsPublic });
+    Object.assign(context.routes, { baseDomain, suspendedBaseDomain, areUrlsPublic, e2bHosts });
     context.sites.hstsSeconds = hstsSeconds;
     context.areProxiesUnknown = trusted === "unknown";
     context.isTrustedProxy = trustedProxies(trusted === "unknown" ? [] : trusted);

@@ -13,20 +13,26 @@ export class Relay {
   readonly #answers = new Map<string, string>();
   #connections = 0;
 
+  constructor(private readonly listen = (): Deno.TcpListener => Deno.listen({ port: RELAY_PORT })) {}
+
   /** Accepts these keys. The first call opens the port. */
-  open({ greeting, answer }: RelayKeys, port = RELAY_PORT): void {
-    if (this.#answers.size === 0) void this.#accept(Deno.listen({ port }));
+  open({ greeting, answer }: RelayKeys): void {
+    if (this.#answers.size === 0) void this.#accept(this.listen());
     this.#answers.set(greeting, answer);
   }
 
   async #accept(listener: Deno.TcpListener): Promise<void> {
     for (;;) {
-      // An accept fails while the helper has no free file descriptor.
-      const conn = await listener.accept().catch(() => new Promise<void>((done) => setTimeout(done, 100)));
-      if (conn === undefined) continue;
-      if (this.#connections++ >= MAX_RELAYED) conn.close();
-      // A failure only means that one side has disconnected.
-      this.#serve(conn).catch(() => {}).finally(() => this.#connections--);
+      try {
+        const conn = await listener.accept();
+        if (this.#connections++ >= MAX_RELAYED) conn.close();
+        // A failure only means that one side has disconnected.
+        this.#serve(conn).catch(() => {}).finally(() => this.#connections--);
+      } catch (error) {
+        if (error instanceof Deno.errors.BadResource) return;
+        // Wait for a free file descriptor.
+        await new Promise((resolve) => setTimeout(resolve, 100));
+      }
     }
   }
 
