@@ -96,6 +96,7 @@ export function openOperations(
     new Settings(node, {
       cluster,
       hasJoined: config.cluster.joins.length > 0 || options.keys.enrolment !== undefined,
+      uniqueness: placement.uniqueness,
       // Also include the domains that are recorded for applications, not just those of running workloads,
       // because an application keeps its domains while it is stopped.
       domains: () => [

@@ -14,15 +14,16 @@ import {
   SettingsService,
 } from "../../../proto/gen/hypercore/v1/settings_pb.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
+import { bareReason, cannot, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { onFailure } from "../../../runtime/lib/log.ts";
-import { PRIVATE_URLS_LEVEL, requireUpgraded } from "../../cluster/core/upgrades.ts";
+import { POOLS_LEVEL, PRIVATE_URLS_LEVEL, requireUpgraded } from "../../cluster/core/upgrades.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import type { SettingName } from "../../config.ts";
 import { changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature, RecordKinds } from "../../rpc/mod.ts";
-import { isSettingName, SETTING_NAMES } from "../../settings/definitions.ts";
+import { E2B_HOLDER, e2bAddresses, type Uniqueness } from "../../scheduling/placement/uniqueness.ts";
+import { DEFAULT_BASE_URL, isSettingName, SETTING_NAMES } from "../../settings/definitions.ts";
 import { isPublicBase } from "../../settings/mod.ts";
 import { coversDomain } from "../../spec/domain.ts";
 import type { NodeContext } from "../../subsystem.ts";
@@ -51,6 +52,7 @@ export interface SettingsOptions {
   cluster: Pick<ClusterSubsystem, "core" | "records" | "recordSync" | "network" | "members" | "signal">;
   /** Whether this node was configured to join a cluster, whose settings it may not have received yet. */
   hasJoined: boolean;
+  uniqueness: Pick<Uniqueness, "lockAll">;
   /** Returns the domains of all workloads and applications. */
   domains(): Iterable<string>;
   /** Makes the private URLs of all applications stay private under a base URL. `action` is for errors. */
@@ -189,6 +191,8 @@ export class Settings implements Feature {
       requireUpgraded(this.options.cluster.core, { action, feature, level: PRIVATE_URLS_LEVEL });
       await this.#keepUrlsPrivate();
     }
+    await using locks = new AsyncDisposableStack();
+    if (name === "e2b-hosts" && values.length > 0) await this.#reserveE2bHosts(values, { action, locks });
     await writeSetting(records, { name, values });
     const [pendingNodes, isApplied] = await Promise.all([
       this.#applyOnOthers(SETTING_PREFIX + name),
@@ -196,6 +200,29 @@ export class Settings implements Feature {
     ]);
     if (!isApplied) pendingNodes.unshift(this.node.config.nodeName);
     return { setting: this.#list().find((each) => each.name === name), pendingNodes };
+  }
+
+  /** Adds the locks on E2B's names and ports to `locks`. Throws `precondition` if the cluster cannot serve them. */
+  async #reserveE2bHosts(
+    values: readonly string[],
+    { action, locks }: { action: string; locks: AsyncDisposableStack },
+  ): Promise<void> {
+    const { cluster: { core }, uniqueness } = this.options;
+    requireUpgraded(core, { action, feature: "serving E2B's host names", level: POOLS_LEVEL });
+    if (this.node.settings.current.baseDomain === DEFAULT_BASE_URL) {
+      throw cannot(action, "precondition", "the cluster has no domain; first set cluster-base-url");
+    }
+    try {
+      for await (const lock of uniqueness.lockAll(e2bAddresses(values), E2B_HOLDER)) {
+        locks.defer(() => lock.release());
+      }
+    } catch (cause) {
+      if (!(cause instanceof RuntimeError) || cause.code !== "already-exists") throw cause;
+      const reason = `${
+        bareReason(cause).split(";")[0]
+      }; E2B's host names need it, so first stop or change its owner`;
+      throw cannot(action, "precondition", reason, { cause });
+    }
   }
 
   /**

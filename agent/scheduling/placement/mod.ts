@@ -153,6 +153,7 @@ export function openPlacement(options: PlacementOptions): Placement {
     pools: options.pools,
     apps,
     baseUrl,
+    e2bHosts: () => settings.current.e2bHosts,
   });
   const exists = (owner: string) =>
     owner !== "" && (apps.names.has(owner) || (core.named(owner) ?? schedules.find(owner)) !== undefined);

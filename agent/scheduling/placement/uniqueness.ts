@@ -7,6 +7,8 @@ import type { ListedInstance } from "../../cluster/core/reads.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import { claimOf } from "../../proxy/rules/path_rule.ts";
 import type { ScheduleRecords } from "../cron/schedule_records.ts";
+import { API_LABEL, E2B_LISTENER_PORT } from "../../proxy/e2b/hosts.ts";
+import { HTTPS_PORT } from "../../proxy/limits.ts";
 import { coversDomain, domainsOverlap, withoutWww } from "../../spec/domain.ts";
 import type { WorkloadSpec } from "../../spec/mod.ts";
 import { ownMounts, volumeNames } from "../../spec/mounts.ts";
@@ -40,6 +42,8 @@ export interface UniquenessOptions {
   apps: AddressOwners;
   /** Returns the base domain of the URLs of workloads. */
   baseUrl: () => string;
+  /** Returns the values of the setting `e2b-hosts`. */
+  e2bHosts: () => readonly string[] | undefined;
 }
 
 /**
@@ -175,6 +179,10 @@ export class Uniqueness {
    */
   async #holder(address: Address, id: string): Promise<Holder | undefined> {
     const { core, states, schedules, apps } = this.#options;
+    const reserved = id === E2B_HOLDER ? [] : e2bAddresses(this.#options.e2bHosts() ?? []);
+    if (reserved.some(({ kind, value }) => conflicts(address, `${kind}/${value}`))) {
+      return { id: E2B_HOLDER, isEnding: false, where: "" };
+    }
     const app = apps.owner(address, id);
     if (app !== undefined) return { id: applicationId(app.name), isEnding: app.isEnding, where: "" };
     const schedule = address.kind === "name" ? schedules.find(address.value) : undefined;
@@ -272,6 +280,20 @@ function lockKey({ kind, value }: Address): string {
 /** Returns the id with which an application locks its names, domains, volumes and ports. */
 export function applicationId(name: string): string {
   return `application "${name}"`;
+}
+
+/** The id with which the setting `e2b-hosts` has its names and ports. */
+export const E2B_HOLDER = "the setting e2b-hosts";
+
+/** Returns the names and ports that these values of the setting `e2b-hosts` keep from workloads. */
+export function e2bAddresses(hosts: readonly string[]): Address[] {
+  const web: Address[] = hosts.length > 0 ? [{ kind: "HTTP port", value: String(HTTPS_PORT) }] : [];
+  if (!hosts.includes("api")) return web;
+  return [
+    { kind: "name", value: API_LABEL },
+    { kind: "host port", value: hostPortsText(tcpPort(E2B_LISTENER_PORT)) },
+    ...web,
+  ];
 }
 
 /** Returns the name, domains, volumes and ports of a workload, in the order in which they are locked. */

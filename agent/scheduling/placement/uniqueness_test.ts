@@ -22,6 +22,7 @@ async function lock(holderAt: (elapsedMs: number) => string | undefined) {
   using time = new FakeTime();
   const uniqueness = new Uniqueness(fake<UniquenessOptions>({
     baseUrl: () => "example.com",
+    e2bHosts: () => undefined,
     locks: {
       take() {
         const holder = holderAt(time.nowMs);
