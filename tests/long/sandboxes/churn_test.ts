@@ -10,7 +10,7 @@ import { step } from "../../e2e/support/live_cluster.ts";
 import { agentPid, residueOf, rssMiB } from "../../e2e/support/residue.ts";
 import { workloadOf } from "../../support/sandbox_client.ts";
 import { until } from "../../support/until.ts";
-import { fillPool, POOL, SETTLE_MS, tenantOf } from "./setup.ts";
+import { bundleOfUsers, fillPool, POOL, SETTLE_MS, tenantOf } from "./setup.ts";
 
 const SANDBOXES = Number(Deno.env.get("SANDBOXES") ?? 2_000);
 /** Number of sandboxes that are used before the first measurement, so that the agent has loaded all its code. */
@@ -53,7 +53,8 @@ async function holdings(agent: LiveAgent, ids: readonly string[]): Promise<Recor
 }
 
 Deno.test(`after ${SANDBOXES} sandboxes, a node is as before, and the bill matches the work`, async (t) => {
-  await using agent = await LiveAgent.start({ inspector: true });
+  await using bundle = await bundleOfUsers();
+  await using agent = await LiveAgent.start({ inspector: true, bundle: bundle.dir });
   const [client] = await tenantOf([agent]);
   const ids: string[] = [];
   const work = { runningSeconds: 0, cpuSeconds: 0 };

@@ -8,7 +8,7 @@ import { agentPid, rssMiB } from "../../e2e/support/residue.ts";
 import { TestLan } from "../../support/lan.ts";
 import { resultOf, type SandboxClient, workloadOf } from "../../support/sandbox_client.ts";
 import { until } from "../../support/until.ts";
-import { fillPool, POOL, tenantOf } from "./setup.ts";
+import { bundleOfUsers, fillPool, POOL, tenantOf } from "./setup.ts";
 
 const SANDBOXES = 100;
 /** How much more an agent may retain after the test, in MiB. */
@@ -36,7 +36,8 @@ async function work(client: SandboxClient, { id, round }: { id: string; round: n
 }
 
 Deno.test("100 sandboxes on three nodes get right results while one misbehaves", async (t) => {
-  await using cluster = await LiveCluster.start(3, { spareHosts: 1, inspector: true });
+  await using bundle = await bundleOfUsers();
+  await using cluster = await LiveCluster.start(3, { spareHosts: 1, inspector: true, bundle: bundle.dir });
   const { agents } = cluster;
   const clients = await tenantOf(agents);
   await fillPool(agents, { size: 4, flags: ["--pids-limit", "64"] });
@@ -153,7 +154,7 @@ Deno.test("100 sandboxes on three nodes get right results while one misbehaves",
 
   await t.step("the agents' memory has stayed bounded", async () => {
     const after = await Promise.all(agents.map(retainedMiB));
-    console.log({ rounds, peaks, before, after });
+    console.log({ rounds, firstRss, peaks, before, after });
     for (const [at, { name }] of agents.entries()) {
       assert(after[at] < before[at] + MAX_GROWTH_MIB, name);
       assert(peaks[at] - firstRss[at] < MAX_RSS_GROWTH_MIB, name);
