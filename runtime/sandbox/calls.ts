@@ -28,13 +28,30 @@ const FRAME_COST_BYTES = 512;
 
 /** Maximum number of running processes that a helper has started. */
 export const MAX_PROCESSES = 256;
-/** Maximum size of the JSON of a `message` or an `end`, in bytes. */
-export const MAX_MESSAGE_BYTES = 8 << 10;
+/** Maximum size of the JSON that describes a process in a list, in bytes. */
+export const MAX_PROCESS_BYTES = 8 << 10;
+/** Maximum number of entries in a directory's listing, and of the changes that wait for a watcher's client. */
+export const MAX_ENTRIES = 50_000;
+/** Maximum number of a sandbox's watchers. Each takes one of the kernel's instances of inotify. */
+export const MAX_WATCHERS = 16;
+/** Maximum size of a file's metadata, with the full names of its extended attributes, in bytes. */
+export const MAX_METADATA_BYTES = 4_096;
 
-export interface Command {
+export interface AsUser {
+  /**
+   * The user who runs a command or owns new files, and at whose home relative paths begin. "" means `user`, or the
+   * container's user if that is not root or the image has no `user`. Without this field, the container's user and
+   * working directory apply.
+   */
+  user?: string;
+}
+
+export interface Command extends AsUser {
   args: readonly string[];
   /** Variables as `KEY=value`, which override those of the container. */
   env?: readonly string[];
+  /** Variables that lie between those of the container and `env`. A list of processes does not show them. */
+  claimEnv?: readonly string[];
   workingDirectory?: string;
   /** Whether the process can get input. A process with a terminal always can. */
   stdin?: boolean;
@@ -45,6 +62,46 @@ export interface Command {
   isBackground?: boolean;
 }
 
+export interface Place extends AsUser {
+  path: string;
+}
+
+export interface Upload extends Place {
+  makesParents?: boolean;
+  /** Replaces the metadata of the old file. */
+  metadata?: Record<string, string>;
+}
+
+export interface Watch extends Place {
+  isRecursive?: boolean;
+  /** Whether a change comes with its entry, if that still exists. */
+  hasEntries?: boolean;
+}
+
+/** A file, a directory or a symbolic link. */
+export interface Entry {
+  path: string;
+  /** The type and the permissions, as in `st_mode`. */
+  mode: number;
+  sizeBytes: number;
+  owner: string;
+  group: string;
+  modifiedMs: number;
+  metadata: Record<string, string>;
+  /** What a symbolic link leads to. The mode is 0 if that does not exist. */
+  target?: { path: string; mode: number };
+}
+
+export const CHANGE_TYPES = ["create", "write", "remove", "rename", "chmod"] as const;
+
+export interface Change {
+  /** The path, relative to the watched directory. */
+  name: string;
+  /** The old name of a moved entry gets `rename`, and its new name `create`. */
+  type: typeof CHANGE_TYPES[number];
+  entry?: Entry;
+}
+
 export type Request =
   | { method: "start"; command: Command }
   | { method: "connect"; pid: number }
@@ -53,8 +110,12 @@ export type Request =
   | { method: "kill"; pid: number; signalNumber: number }
   | { method: "resize"; pid: number; window: WindowSize }
   | { method: "writeInput"; pid: number; closes?: boolean }
-  | { method: "readFile"; path: string }
-  | { method: "writeFile"; path: string };
+  | { method: "readFile" | "stat" | "makeDirectory" | "remove" } & Place
+  | { method: "writeFile" } & Upload
+  | { method: "move"; destination: string } & Place
+  | { method: "listDirectory"; depth: number } & Place
+  | { method: "watch" | "addWatcher" } & Watch
+  | { method: "pollWatcher" | "removeWatcher"; id: string };
 
 /** One end of a call. It is the queue of the frames that the other end has sent. */
 export class Call extends BoundedQueue<Frame> {
@@ -143,7 +204,7 @@ export function encodeJson(value: unknown): Uint8Array {
   return new TextEncoder().encode(JSON.stringify(value));
 }
 
-export function decodeJson({ payload }: Frame): unknown {
+export function decodeJson({ payload }: Pick<Frame, "payload">): unknown {
   return JSON.parse(new TextDecoder().decode(payload));
 }
 

@@ -4,7 +4,15 @@ import { HELPER_MEMORY_BYTES, HELPER_PATH } from "../contract/helper.ts";
 import { directories } from "../lib/files.ts";
 import { runtimeSite } from "../testing/runtime_site.ts";
 import { Helpers } from "./helpers.ts";
-import { checkRecovery, checkSandbox, deadline, outcome, readWhole, runScript } from "./testing.ts";
+import {
+  checkRecovery,
+  checkSandbox,
+  checkUsers,
+  deadline,
+  outcome,
+  readWhole,
+  runScript,
+} from "./testing.ts";
 
 /** The variables would break the helper if it got them itself. */
 const SANDBOX = {
@@ -29,6 +37,7 @@ Deno.test("the helper serves containers that have only BusyBox, and outlives the
       const helper = helpers.of("a");
       await checkSandbox(helper);
       await checkRecovery(helper);
+      await checkUsers(helper);
       assert.equal(runtime.io.execCount, 0);
       const shimBytes = () => Number(/wchar: (\d+)/.exec(Deno.readTextFileSync(`/proc/${shim}/io`))?.[1]);
       const before = shimBytes();
@@ -42,12 +51,16 @@ Deno.test("the helper serves containers that have only BusyBox, and outlives the
       const helper = helpers.of("c");
       assert.equal((await runScript(helper, "id -u; echo $HOME")).stdout, "33\n/tmp\n");
       await assert.rejects(helper.writeFile("/etc/passwd", { data: [], signal }), { code: "denied" });
+      assert.equal((await runScript(helper, "id -u", { user: "" })).stdout, "33\n");
+      await assert.rejects(runScript(helper, "true", { user: "root" }), { code: "denied" });
+      await assert.rejects(helper.stat("/", { user: "root", signal }), { code: "denied" });
       await runtime.engine.remove("c", { graceMs: 0 });
     });
     await t.step("with runsc", async () => {
       const options = { runtime: { name: "runsc", options: {} }, memoryBytes: 256 << 20, pidsLimit: 512 };
       await runtime.engine.create(testSpec("b", { ...SANDBOX, ...options }));
       await checkSandbox(helpers.of("b"));
+      await checkUsers(helpers.of("b"));
       helpers.forget("b");
       await runtime.engine.remove("b", { graceMs: 0 });
     });

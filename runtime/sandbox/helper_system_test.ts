@@ -6,7 +6,7 @@ import { until } from "../../tests/support/until.ts";
 import { makeFifo } from "../io/fifo.ts";
 import { exists } from "../lib/files.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { encodeJson } from "./calls.ts";
+import { encodeJson, MAX_ENTRIES, MAX_METADATA_BYTES, MAX_WATCHERS } from "./calls.ts";
 import { encodeFrame } from "./frames.ts";
 import { Helper } from "./helper.ts";
 import { deadline, LocalProgram, outcome, readWhole, runScript } from "./testing.ts";
@@ -43,11 +43,11 @@ Deno.test("the helper", async (t) => {
     const before = await count();
     const message = 'Cannot run "missing-program": no such file or directory';
     await assert.rejects(helper.start({ args: ["missing-program"], stdin: true }, signal), {
-      code: "not-found",
+      code: "invalid",
       message,
     });
     await assert.rejects(helper.start({ args: ["/etc/passwd"], terminal: { columns: 1, rows: 1 } }, signal), {
-      code: "denied",
+      code: "invalid",
     });
     await assert.rejects(
       runScript(helper, "true", { workingDirectory: "/missing" }),
@@ -126,10 +126,10 @@ Deno.test("the helper", async (t) => {
     makeFifo(`${dir}/fifo`);
     for (const path of [`${dir}/fifo`, dir]) {
       const error = { code: "invalid", message: /not a regular file/ };
-      await assert.rejects(helper.readFile(path, signal), error);
+      await assert.rejects(helper.readFile(path, { signal }), error);
       await assert.rejects(helper.writeFile(path, { data: [new Uint8Array(4 << 20)], signal }), error);
     }
-    await assert.rejects(helper.readFile(`${dir}/no`, signal), { code: "not-found" });
+    await assert.rejects(helper.readFile(`${dir}/no`, { signal }), { code: "not-found" });
     await assert.rejects(helper.writeFile(`${dir}/no/file`, { data: [], signal }), { code: "not-found" });
     await Deno.remove(`${dir}/fifo`);
   });
@@ -146,6 +146,88 @@ Deno.test("the helper", async (t) => {
     });
     await helper.list(signal);
     assert.deepEqual([namesIn(dir), await Deno.readTextFile(`${dir}/file`)], [["file"], "old"]);
+  });
+
+  const tree = `${dir}/tree`;
+  const mine = { user: "", signal };
+
+  await t.step("creates, describes, lists, moves and removes entries", async () => {
+    const upload = { ...mine, data: bytes("four"), makesParents: true };
+    const metadata = { author: "me", empty: "" };
+    assert.equal(await helper.writeFile(`${tree}/b/../b/file`, { ...upload, metadata }), `${tree}/b/file`);
+    await Deno.symlink("b", `${tree}/link`);
+    await Deno.symlink("none", `${tree}/a`);
+    const list = async (depth: number) =>
+      (await Array.fromAsync(helper.listDirectory(tree, { ...mine, depth }))).flat();
+    assert.equal((await list(1)).length, 3);
+    const [dangling, directory, file, link, ...rest] = await list(9);
+    assert.deepEqual([dangling.target, directory.mode, rest], [{ path: "none", mode: 0 }, 0o40755, []]);
+    assert.deepEqual([file.path, file.sizeBytes, file.metadata], [`${tree}/b/file`, 4, metadata]);
+    assert.deepEqual(link.target, { path: `${tree}/b`, mode: 0o40755 });
+    const moved = await helper.move(file.path, { ...mine, destination: `${tree}/c/d/file` });
+    assert.deepEqual(moved, { ...file, path: `${tree}/c/d/file` });
+    await assert.rejects(helper.move(file.path, { ...mine, destination: `${tree}/e/f` }), {
+      code: "not-found",
+    });
+    await assert.rejects(helper.makeDirectory(`${tree}/c`, mine), { code: "already-exists" });
+    await assert.rejects(helper.makeDirectory(moved.path, mine), { code: "invalid" });
+    const large = { key: "x".repeat(MAX_METADATA_BYTES) };
+    await assert.rejects(
+      helper.writeFile(moved.path, { ...upload, metadata: large }),
+      /its metadata may have/,
+    );
+    await helper.writeFile(moved.path, upload);
+    assert.deepEqual((await helper.stat(moved.path, mine)).metadata, {});
+    for (const name of ["link", "a", "c", "none"]) await helper.remove(`${tree}/${name}`, mine);
+    assert.deepEqual(namesIn(tree), ["b"]);
+  });
+
+  await t.step("sends a long listing in parts", async () => {
+    await runScript(helper, "seq 1000 1999 | xargs touch", { workingDirectory: `${tree}/b` });
+    const batches = await Array.fromAsync(helper.listDirectory(`${tree}/b`, { ...mine, depth: 1 }));
+    assert(batches.length > 1);
+    assert.deepEqual(batches.flat().map(({ path }) => path.slice(-4)), namesIn(`${tree}/b`));
+    await helper.remove(`${tree}/b`, mine);
+  });
+
+  await t.step("reports changes to a poll, also below new and moved directories", async () => {
+    const id = await helper.addWatcher(tree, { ...mine, isRecursive: true });
+    const poll = async () =>
+      (await Array.fromAsync(helper.pollWatcher(id, signal))).flat().map(({ type, name }) =>
+        `${type} ${name}`
+      );
+    const write = (name: string) => helper.writeFile(`${tree}/${name}`, { ...mine, data: bytes("a") });
+    await helper.makeDirectory(`${tree}/a/b`, mine);
+    assert.deepEqual(await poll(), ["create a", "create a/b"]);
+    await write("a/b/f");
+    await write("a/b/f");
+    assert.deepEqual(
+      await poll(),
+      ["create", "chmod", "write", "chmod", "write"].map((type) => `${type} a/b/f`),
+    );
+    await Deno.rename(`${tree}/a/b`, `${tree}/c`);
+    assert.deepEqual(await poll(), ["rename a/b", "create c", "create c/f"]);
+    await Deno.remove(`${tree}/c`, { recursive: true });
+    assert.deepEqual(await poll(), ["remove c/f", "remove c"]);
+    // The kernel merges only equal events that follow each other.
+    for (let count = 0; count <= MAX_ENTRIES; count++) Deno.chmodSync(count % 2 ? tree : `${tree}/a`, 0o755);
+    await assert.rejects(poll(), /changes were lost/);
+    await helper.removeWatcher(id, signal);
+    await assert.rejects(poll(), { code: "not-found" });
+  });
+
+  await t.step("streams changes, and has a limited number of watchers", async () => {
+    const changes = helper.watch(tree, { ...mine, hasEntries: true });
+    assert.deepEqual((await changes.next()).value, []);
+    await Deno.mkdir(`${tree}/new`);
+    const entry = await helper.stat(`${tree}/new`, mine);
+    assert.deepEqual((await changes.next()).value, [{ name: "new", type: "create", entry }]);
+    const ids = await Promise.all(
+      Array.from({ length: MAX_WATCHERS - 1 }, () => helper.addWatcher(tree, mine)),
+    );
+    await assert.rejects(helper.addWatcher(tree, mine), { code: "exhausted" });
+    await changes.return(undefined);
+    for (const id of [...ids, await helper.addWatcher(tree, mine)]) await helper.removeWatcher(id, signal);
   });
 
   await t.step("keeps background processes for the next agent, even after a torn frame", async () => {

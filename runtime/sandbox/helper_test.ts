@@ -63,6 +63,8 @@ Deno.test("random answers end in a result or in a RuntimeError", async () => {
     { pid: 1, args: ["a"] },
     { pid: 2, args: [3] },
     { exitCode: 0 },
+    { items: [] },
+    { items: [{ name: 1 }] },
     { error: {} },
     { error: 1 },
   ];
@@ -76,9 +78,11 @@ Deno.test("random answers end in a result or in a RuntimeError", async () => {
     const signal = deadline();
     await pick<() => Promise<unknown>>([
       async () => outcome(await helper.start(COMMAND, signal)),
-      async () => Array.fromAsync((await helper.readFile("/a", signal)).chunks),
+      async () => Array.fromAsync((await helper.readFile("/a", { signal })).chunks),
       () => helper.writeFile("/a", { data: [new Uint8Array(3)], signal }),
       () => helper.list(signal),
+      () => helper.stat("/a", { signal }),
+      () => Array.fromAsync(helper.watch("/a", { signal })),
     ])().catch((error) => assert.ok(error instanceof RuntimeError && error.code !== "canceled", error));
   }
 });
@@ -195,7 +199,7 @@ Deno.test("invalid requests are rejected without a helper", async () => {
       helper.start({ ...COMMAND, terminal: { columns: 0, rows: 1 } }, signal),
       helper.kill(-1, { signalNumber: 9, signal }),
       helper.kill(2, { signalNumber: 65, signal }),
-      ...["", "/tmp/", "a\0b"].map((path) => helper.readFile(path, signal)),
+      ...["", "/tmp/", "a\0b"].map((path) => helper.readFile(path, { signal })),
     ].map((each) => assert.rejects(each, { code: "invalid" }))
   ) await call;
 });

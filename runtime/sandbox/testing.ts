@@ -6,10 +6,11 @@ import { DEADLINE_MS } from "../../tests/support/until.ts";
 import { HELPER_PATH, INHERITED_PREFIX } from "../contract/helper.ts";
 import type { ProcessSession } from "../engine.ts";
 import { OutputQueue } from "../io/piped_process.ts";
-import { encodeJson, HELPER_VERSION } from "./calls.ts";
+import { type Command, encodeJson, HELPER_VERSION } from "./calls.ts";
 import { DENO_ARGUMENTS } from "./copies.ts";
 import { encodeFrame, type Frame, FrameDecoder, MAX_REQUEST_BYTES } from "./frames.ts";
-import type { Command, Helper, HelperProcess } from "./helper.ts";
+import type { Helper } from "./helper.ts";
+import type { HelperProcess } from "./steps.ts";
 
 /** A session whose output a test provides. */
 export type FakeSession = ProcessSession & { output: OutputQueue; isKilled: boolean };
@@ -139,7 +140,7 @@ export async function runScript(helper: Helper, script: string, options: Partial
 }
 
 export async function readWhole(helper: Helper, path: string): Promise<Buffer> {
-  using file = await helper.readFile(path, deadline());
+  using file = await helper.readFile(path, { signal: deadline() });
   return Buffer.concat(await Array.fromAsync(file.chunks));
 }
 
@@ -157,6 +158,31 @@ export async function checkSandbox(helper: Helper): Promise<void> {
   await helper.writeFile("/tmp/file", { data: [data], signal: deadline() });
   assert.ok((await readWhole(helper, "/tmp/file")).equals(data));
   assert.match((await runScript(helper, `touch ${HELPER_PATH}/new`)).stderr, /Read-only/);
+}
+
+/** Checks that commands and new files get their user, in a real sandbox that runs as root and has no `user`. */
+export async function checkUsers(helper: Helper): Promise<void> {
+  const options = { user: "", signal: deadline() };
+  const output = async (script: string, more: Partial<Command> = {}) =>
+    (await runScript(helper, script, { user: "", ...more })).stdout;
+  assert.equal(await output("id -u"), "0\n");
+  await assert.rejects(output("true", { user: "user" }), /the image has no user "user"/);
+  await output("echo user:x:1000:1001::/home/user:/bin/sh >>/etc/passwd; echo more:x:7:user >>/etc/group");
+  const path = await helper.writeFile("~/a/file", { ...options, data: [], makesParents: true });
+  assert.deepEqual([path, (await helper.stat("a", options)).owner], ["/home/user/a/file", "user"]);
+  assert.equal(
+    await output("echo $USER $HOME $PWD >>a/file; cat a/file >/dev/stdout"),
+    "user /home/user /home/user\n",
+  );
+  assert.equal(
+    await output("pwd >$(busybox tty)", { workingDirectory: "a", terminal: { columns: 9, rows: 9 } }),
+    "/home/user/a\r\n",
+  );
+  assert.match(
+    await output("cat /proc/self/status"),
+    /^Uid:(\s1000){4}\nGid:(\s1001){4}\n.*^Groups:\s+(7 1001|1001 7) ?\n.*^CapPrm:\s0+\nCapEff:\s0+\n/ms,
+  );
+  assert.equal(await output("id -u; busybox id -g", { user: "root" }), "0\n0\n");
 }
 
 /** Checks that a helper is replaced after the sandbox has killed it, and after the sandbox has written to its pipe. */

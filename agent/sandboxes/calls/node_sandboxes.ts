@@ -125,7 +125,7 @@ export class NodeSandboxes implements SandboxNode {
     { target, path }: FileRequest,
     { signal }: Pick<Call, "signal">,
   ): AsyncGenerator<{ data: Uint8Array }> {
-    using file = await this.#options.helpers.of(this.#enter(target).id).readFile(path, signal);
+    using file = await this.#options.helpers.of(this.#enter(target).id).readFile(path, { signal });
     for await (const data of file.chunks) yield { data };
   }
 

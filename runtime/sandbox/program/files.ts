@@ -1,11 +1,21 @@
+/**
+ * Reads and changes files, with the rights of the helper's own user. A request's user only owns what is created, as in E2B,
+ * whose programs write to directories of root without naming a user.
+ */
+
 import { RuntimeError } from "../../lib/errors.ts";
-import type { Call } from "../calls.ts";
+import type { Call, Entry, Place, Upload } from "../calls.ts";
 import { MAX_DATA_BYTES } from "../frames.ts";
+import { describer, setMetadata } from "./entries.ts";
 import { checked, cString, libc, O_CLOEXEC, O_NOCTTY, O_NONBLOCK } from "./system.ts";
+import { locate, type User } from "./users.ts";
 
 const AT_EMPTY_PATH = 0x1000, STATX_TYPE = 1, STATX_SIZE = 0x200, S_IFMT = 0o170000, S_IFREG = 0o100000;
 /** Size up to which a file is read with a small buffer, in bytes. Allocating a large one takes longer than the read. */
 const SMALL_FILE_BYTES = 8 << 10;
+
+/** The name of an upload until it is complete. It says whether the upload replaces a file. */
+export const DRAFT_NAME = /^\.upload-(new|over)-[-0-9a-f]{36}$/;
 
 /** Sends the content of a regular file. Opening it does not block, even if it is a FIFO. */
 export async function readFile(path: string, call: Call): Promise<void> {
@@ -28,31 +38,75 @@ export async function readFile(path: string, call: Call): Promise<void> {
  * Creates or replaces a regular file, once all of its content has arrived. Follows symbolic links, and keeps the owner
  * and the permissions of the old file. Nothing is synced, because a sandbox does not outlive its node.
  */
-export async function writeFile(path: string, call: Call): Promise<void> {
+export async function writeFile(upload: Upload, call: Call): Promise<{ path: string }> {
+  const { path, owner } = locate(upload);
   const old = statIfExists(path);
   if (old !== undefined && !old.isFile) throw notRegular();
   const target = old === undefined ? path : Deno.realPathSync(path);
-  const draft = `${target.slice(0, target.lastIndexOf("/") + 1)}.upload-${crypto.randomUUID()}`;
+  if (upload.makesParents && old === undefined) makeDirectories(parentOf(path), owner);
+  const draft = `${parentOf(target)}/.upload-${old ? "over" : "new"}-${crypto.randomUUID()}`;
   using file = Deno.openSync(draft, { write: true, createNew: true, mode: old ? 0o600 : 0o644 });
   try {
-    call.widen();
+    setMetadata(draft, upload.metadata ?? {});
+    let count = 0;
     for await (const { kind, payload } of call.frames()) {
+      if (kind === "data" && ++count === 2) call.widen();
       for (let at = 0; kind === "data" && at < payload.length;) at += file.writeSync(payload.subarray(at));
     }
     if (old !== undefined) {
       if (Deno.uid() === 0) Deno.chownSync(draft, old.uid, old.gid);
       Deno.chmodSync(draft, (old.mode ?? 0o644) & 0o777);
-    }
+    } else giveTo(owner, draft);
     Deno.renameSync(draft, target);
+    return { path };
   } catch (error) {
     Deno.removeSync(draft);
     throw error;
   }
 }
 
-function statIfExists(path: string): Deno.FileInfo | undefined {
+export function makeDirectory(place: Place): Entry {
+  const { path, owner } = locate(place);
+  const old = statIfExists(path);
+  if (old?.isDirectory) throw new RuntimeError("already-exists", "it exists already");
+  if (old !== undefined) throw new RuntimeError("invalid", "a file has this name");
+  makeDirectories(path, owner);
+  return describer()(path);
+}
+
+export function move(request: Place & { destination: string }): Entry {
+  const [source, { path, owner }] = [locate(request).path, locate({ ...request, path: request.destination })];
+  Deno.lstatSync(source); // A missing source must not leave new directories.
+  makeDirectories(parentOf(path), owner);
+  Deno.renameSync(source, path);
+  return describer()(path);
+}
+
+export async function remove(path: string): Promise<void> {
+  if (path === "/") throw new RuntimeError("invalid", "it is the root directory; delete the sandbox instead");
+  // A large tree takes long, and must not delay other calls.
+  if (statIfExists(path, Deno.lstatSync) !== undefined) await Deno.remove(path, { recursive: true });
+}
+
+function makeDirectories(path: string, owner: User | undefined): void {
+  if (path === "" || statIfExists(path) !== undefined) return;
+  makeDirectories(parentOf(path), owner);
+  Deno.mkdirSync(path, { mode: 0o755 });
+  giveTo(owner, path);
+}
+
+function giveTo(owner: User | undefined, path: string): void {
+  if (owner !== undefined) checked(libc.lchown(cString(path), owner.uid, owner.gid));
+}
+
+/** Returns "" for the root directory. */
+function parentOf(path: string): string {
+  return path.includes("/") ? path.slice(0, path.lastIndexOf("/")) : ".";
+}
+
+function statIfExists(path: string, stat = Deno.statSync): Deno.FileInfo | undefined {
   try {
-    return Deno.statSync(path);
+    return stat(path);
   } catch (error) {
     if (!(error instanceof Deno.errors.NotFound)) throw error;
   }

@@ -4,14 +4,18 @@ import { SpentBuffers } from "../../deno/spent_buffers.ts";
 import { reasonOf, RuntimeError } from "../../lib/errors.ts";
 import { Call, decodeJson, encodeJson, HELPER_VERSION, type Request } from "../calls.ts";
 import { encodeFrame, type Frame, FrameDecoder, MAX_REQUEST_BYTES } from "../frames.ts";
-import { readFile, writeFile } from "./files.ts";
+import { describer, listDirectory } from "./entries.ts";
+import { makeDirectory, move, readFile, remove, writeFile } from "./files.ts";
 import { Processes } from "./processes.ts";
 import { Relay } from "./relay.ts";
 import { checked, cString, libc, makePipe, Pipe, Poller, systemError } from "./system.ts";
+import { locate } from "./users.ts";
+import { Watchers } from "./watchers.ts";
 
 const poller = new Poller();
 const processes = new Processes(poller);
 const relay = new Relay();
+const watchers = new Watchers(poller);
 const calls = new Map<number, Call>();
 const spent = new SpentBuffers();
 // The helper keeps both ends of the spare pipes, so that they outlive each agent.
@@ -51,7 +55,7 @@ async function warmUp(): Promise<void> {
   const path = `/dev/shm/.${crypto.randomUUID()}`;
   const requests: Request[] = [
     { method: "start", command: { args: [Deno.execPath(), "--version"] } },
-    { method: "writeFile", path },
+    { method: "writeFile", path, user: "" },
     { method: "readFile", path },
   ];
   for (const request of requests) {
@@ -92,9 +96,27 @@ async function handle(request: Request, call: Call): Promise<object | void> {
     case "writeInput":
       return await processes.get(request.pid).writeInput(call, request);
     case "readFile":
-      return await readFile(request.path, call);
+      return await readFile(locate(request).path, call);
     case "writeFile":
-      return await writeFile(request.path, call);
+      return await writeFile(request, call);
+    case "stat":
+      return describer()(locate(request).path);
+    case "makeDirectory":
+      return makeDirectory(request);
+    case "move":
+      return move(request);
+    case "remove":
+      return await remove(locate(request).path);
+    case "listDirectory":
+      return await listDirectory(locate(request).path, { depth: request.depth, call });
+    case "watch":
+      return await watchers.stream(request, call);
+    case "addWatcher":
+      return { id: watchers.add(request) };
+    case "pollWatcher":
+      return await watchers.get(request.id).poll(call);
+    case "removeWatcher":
+      return watchers.remove(request.id);
     default:
       throw new RuntimeError("precondition", "the sandbox is older than this feature; create a new one");
   }

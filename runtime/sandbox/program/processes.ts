@@ -2,9 +2,10 @@ import { INHERITED_PREFIX } from "../../contract/helper.ts";
 import { LIGHT_TIMERS } from "../../deno/light_timers.ts";
 import type { WindowSize } from "../../engine.ts";
 import { RuntimeError } from "../../lib/errors.ts";
-import { type Call, type Command, encodeJson, MAX_MESSAGE_BYTES, MAX_PROCESSES } from "../calls.ts";
+import { type Call, type Command, encodeJson, MAX_PROCESS_BYTES, MAX_PROCESSES } from "../calls.ts";
 import { resizeTerminal, spawn } from "./spawn.ts";
 import { libc, Pipe, type Poller } from "./system.ts";
+import { findUser } from "./users.ts";
 
 /** How long the children of an exited process may be silent before its output counts as complete, in milliseconds. */
 const DRAIN_IDLE_MS = 100;
@@ -31,9 +32,15 @@ export class Processes {
     if (this.#byPid.size >= MAX_PROCESSES) {
       throw new RuntimeError("exhausted", `${MAX_PROCESSES} commands are running already; kill one of them`);
     }
-    const own = (command.env ?? []).map((entry) => entry.split(/=(.*)/s, 2));
-    const env = { ...command.terminal && { TERM: "xterm" }, ...this.#env, ...Object.fromEntries(own) };
-    const { pid, input, outputs } = spawn(command, env);
+    const user = command.user === undefined ? undefined : findUser(command.user);
+    const own = [...command.claimEnv ?? [], ...command.env ?? []].map((entry) => entry.split(/=(.*)/s, 2));
+    const env = {
+      ...command.terminal && { TERM: "xterm" },
+      ...this.#env,
+      ...user && { HOME: user.home, USER: user.name, LOGNAME: user.name },
+      ...Object.fromEntries(own),
+    };
+    const { pid, input, outputs } = spawn(command, { env, user });
     const pipe = (fd: number): Pipe => new Pipe(fd, this.poller);
     const process = new Process(pid, command, input === undefined ? undefined : pipe(input));
     this.#byPid.set(pid, process);
@@ -51,9 +58,9 @@ export class Processes {
   }
 
   async list(call: Call): Promise<void> {
-    for (const { pid, command: { args } } of [...this.#byPid.values()]) {
-      const whole = encodeJson({ pid, args });
-      const isShort = whole.length <= MAX_MESSAGE_BYTES;
+    for (const { pid, command: { args, env, workingDirectory } } of [...this.#byPid.values()]) {
+      const whole = encodeJson({ pid, args, env, workingDirectory });
+      const isShort = whole.length <= MAX_PROCESS_BYTES;
       await call.send("message", isShort ? whole : encodeJson({ pid, args: [args[0].slice(0, 256)] }));
     }
   }
@@ -109,7 +116,10 @@ class Process {
 
   /** Sends the pid and all further output to a call. */
   follow(call: Call): Promise<Exit> {
-    void call.send("message", encodeJson({ pid: this.pid }));
+    void call.send(
+      "message",
+      encodeJson({ pid: this.pid, hasTerminal: this.command.terminal !== undefined }),
+    );
     this.#readers.add(call);
     call.signal.addEventListener("abort", () => this.#readers.delete(call));
     return this.#ended.promise;

@@ -1,6 +1,7 @@
 import type { WindowSize } from "../../engine.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import type { Command } from "../calls.ts";
+import { attempt } from "./entries.ts";
 import {
   checked,
   cString,
@@ -12,6 +13,7 @@ import {
   systemError,
   textAt,
 } from "./system.ts";
+import { become, resolve, type User } from "./users.ts";
 
 const F_DUPFD_CLOEXEC = 1030, TIOCSWINSZ = 0x5414;
 /** Flags of posix_spawn(3): reset the signals' handlers and their mask, and start a new session. */
@@ -28,8 +30,14 @@ export interface Spawned {
 }
 
 /** Starts a process with the variables `env`. Unlike a fork of Deno, this copies no page tables. */
-export function spawn(command: Command, env: Record<string, string>): Spawned {
-  const { args, workingDirectory, terminal } = command;
+export function spawn(
+  command: Command,
+  { env, user }: { env: Record<string, string>; user?: User },
+): Spawned {
+  const { args, terminal } = command;
+  // The user must also own the pipes and the terminal, to open them again as /dev/stdout or /dev/tty.
+  using _identity = user && become(user);
+  const workingDirectory = directoryOf(command, user);
   const actions = new Uint8Array(STRUCTURE_BYTES);
   using afterwards = new DisposableStack();
   using undo = new DisposableStack();
@@ -57,10 +65,7 @@ export function spawn(command: Command, env: Record<string, string>): Spawned {
     if (!command.stdin) openAsInput("/dev/null");
     streams = { input: command.stdin ? pipeTo(0) : undefined, outputs: [pipeTo(1), pipeTo(2)] };
   }
-  if (workingDirectory) {
-    requireDirectory(workingDirectory);
-    libc.posix_spawn_file_actions_addchdir_np(actions, cString(workingDirectory));
-  }
+  if (workingDirectory) libc.posix_spawn_file_actions_addchdir_np(actions, cString(workingDirectory));
 
   const attributes = new Uint8Array(STRUCTURE_BYTES);
   libc.posix_spawnattr_init(attributes);
@@ -71,7 +76,11 @@ export function spawn(command: Command, env: Record<string, string>): Spawned {
   Deno.env.set("PATH", env.PATH ?? "");
   const pid = new Int32Array(1);
   const error = libc.posix_spawnp(pid, cString(args[0]), actions, attributes, argv, envp);
-  if (error !== 0) throw systemError(error);
+  if (error !== 0) {
+    const { code, reason } = systemError(error);
+    // `not-found` would tell a client that its sandbox is gone.
+    throw new RuntimeError(code === "not-found" || code === "denied" ? "invalid" : code, reason);
+  }
   undo.move();
   return { pid: pid[0], ...streams };
 }
@@ -80,13 +89,12 @@ export function resizeTerminal(fd: number, { rows, columns }: WindowSize): void 
   checked(libc.ioctl(fd, TIOCSWINSZ, new Uint16Array([rows, columns, 0, 0])));
 }
 
-function requireDirectory(path: string): void {
-  try {
-    if (Deno.statSync(path).isDirectory) return;
-  } catch {
-    // The error below explains it.
-  }
-  throw new RuntimeError("not-found", `the working directory "${path.slice(0, 256)}" does not exist`);
+/** Returns the directory in which a command starts. A user without a home starts where the helper did. */
+function directoryOf({ workingDirectory }: Command, user: User | undefined): string | undefined {
+  const path = user ? resolve(workingDirectory ?? "", user) : workingDirectory;
+  if (!path || attempt(() => Deno.statSync(path).isDirectory)) return path;
+  if (!workingDirectory) return undefined;
+  throw new RuntimeError("invalid", `the working directory "${path.slice(0, 256)}" does not exist`);
 }
 
 /** Returns a null-terminated array of pointers to strings. The strings follow in the same buffer, which keeps them alive. */

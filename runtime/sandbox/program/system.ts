@@ -12,8 +12,16 @@ export const libc = Deno.dlopen("libc.so.6", {
   epoll_ctl: { parameters: ["i32", "i32", "i32", "buffer"], result: "i32" },
   epoll_wait: { parameters: ["i32", "buffer", "i32", "i32"], result: "i32", nonblocking: true },
   fcntl: { parameters: ["i32", "i32", "i32"], result: "i32" },
+  getgroups: { parameters: ["i32", "buffer"], result: "i32" },
+  getxattr: { parameters: ["buffer", "buffer", "buffer", "usize"], result: "i32" },
+  inotify_add_watch: { parameters: ["i32", "buffer", "u32"], result: "i32" },
+  inotify_init1: { parameters: ["i32"], result: "i32" },
+  inotify_rm_watch: { parameters: ["i32", "i32"], result: "i32" },
   ioctl: { parameters: ["i32", "u32", "buffer"], result: "i32" },
   kill: { parameters: ["i32", "i32"], result: "i32" },
+  lchown: { parameters: ["buffer", "u32", "u32"], result: "i32" },
+  listxattr: { parameters: ["buffer", "buffer", "usize"], result: "i32" },
+  lsetxattr: { parameters: ["buffer", "buffer", "buffer", "usize", "i32"], result: "i32" },
   open: { parameters: ["buffer", "i32", "u32"], result: "i32" },
   pipe2: { parameters: ["buffer", "i32"], result: "i32" },
   posix_spawn_file_actions_addchdir_np: { parameters: ["buffer", "buffer"], result: "i32" },
@@ -27,8 +35,10 @@ export const libc = Deno.dlopen("libc.so.6", {
   posix_spawnp: { parameters: ["buffer", "buffer", "buffer", "buffer", "buffer", "buffer"], result: "i32" },
   ptsname: { parameters: ["i32"], result: "pointer" },
   read: { parameters: ["i32", "buffer", "usize"], result: "i32" },
+  setgroups: { name: "syscall", parameters: ["i64", "i64", "buffer"], result: "i32" },
   statx: { parameters: ["i32", "buffer", "i32", "u32", "buffer"], result: "i32" },
   strerror: { parameters: ["i32"], result: "pointer" },
+  syscall: { parameters: ["i64", "i64", "i64", "i64"], result: "i32" },
   unlink: { parameters: ["buffer"], result: "i32" },
   unlockpt: { parameters: ["i32"], result: "i32" },
   waitpid: { parameters: ["i32", "buffer", "i32"], result: "i32" },
@@ -37,7 +47,8 @@ export const libc = Deno.dlopen("libc.so.6", {
 
 export const O_RDWR = 2, O_NOCTTY = 0o400, O_NONBLOCK = 0o4000, O_CLOEXEC = 0o2000000;
 const F_SETFL = 4, FIONREAD = 0x541b, EAGAIN = 11;
-const EPOLL_ADD = 1, EPOLL_DELETE = 2, EPOLL_MODIFY = 3, EPOLL_IN = 1, EPOLL_OUT = 4, EPOLL_ONCE = 1 << 30;
+export const EPOLL_IN = 1;
+const EPOLL_ADD = 1, EPOLL_DELETE = 2, EPOLL_MODIFY = 3, EPOLL_OUT = 4, EPOLL_ONCE = 1 << 30;
 /** Length of `struct epoll_event` in units of four bytes, and the index of its data. It is packed on x86. */
 const [EVENT_LENGTH, EVENT_DATA] = Deno.build.arch === "x86_64" ? [3, 1] : [4, 2];
 const MAX_EVENTS = 64;

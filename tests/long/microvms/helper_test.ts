@@ -1,7 +1,13 @@
 import assert from "node:assert/strict";
 import { HELPER_MEMORY_BYTES } from "../../../runtime/contract/helper.ts";
 import { Helpers } from "../../../runtime/sandbox/helpers.ts";
-import { checkRecovery, checkSandbox, deadline, outcome } from "../../../runtime/sandbox/testing.ts";
+import {
+  checkRecovery,
+  checkSandbox,
+  checkUsers,
+  deadline,
+  outcome,
+} from "../../../runtime/sandbox/testing.ts";
 import { vmBench } from "../../../runtime/vm/testing.ts";
 
 Deno.test("the helper serves a microVM, and outlives the agent", async () => {
@@ -16,6 +22,7 @@ Deno.test("the helper serves a microVM, and outlives the agent", async () => {
     using helpers = new Helpers(bench.engine);
     await checkSandbox(helpers.of(id));
     await checkRecovery(helpers.of(id));
+    await checkUsers(helpers.of(id));
     ({ pid } = await helpers.of(id).start({ args: ["cat"], stdin: true, isBackground: true }, deadline()));
   }
   await bench.runtime[Symbol.asyncDispose]();
