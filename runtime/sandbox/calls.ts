@@ -105,7 +105,7 @@ export interface Change {
 export type Request =
   | { method: "start"; command: Command }
   | { method: "connect"; pid: number }
-  | { method: "list" }
+  | { method: "list" | "diskSpace" }
   | { method: "relay"; keys: RelayKeys }
   | { method: "kill"; pid: number; signalNumber: number }
   | { method: "resize"; pid: number; window: WindowSize }

@@ -1,6 +1,7 @@
 /** The real program, which runs on this machine without a container. */
 
 import assert from "node:assert/strict";
+import { statfsSync } from "node:fs";
 import { randomBytes } from "../../tests/support/random.ts";
 import { until } from "../../tests/support/until.ts";
 import { makeFifo } from "../io/fifo.ts";
@@ -180,6 +181,12 @@ Deno.test("the helper", async (t) => {
     assert.deepEqual((await helper.stat(moved.path, mine)).metadata, {});
     for (const name of ["link", "a", "c", "none"]) await helper.remove(`${tree}/${name}`, mine);
     assert.deepEqual(namesIn(tree), ["b"]);
+  });
+
+  await t.step("measures the disk", async () => {
+    const { usedBytes, totalBytes } = await helper.diskSpace(signal);
+    const { blocks, bsize } = statfsSync("/");
+    assert(totalBytes === blocks * bsize && usedBytes > 0 && usedBytes <= totalBytes);
   });
 
   await t.step("sends a long listing in parts", async () => {

@@ -51,11 +51,13 @@ export function encodeRequest(request: Request): Uint8Array {
 const isText = (value: unknown) => typeof value === "string";
 const isFlag = optional((value) => typeof value === "boolean");
 const isPid = within(1, MAX_INT32);
+const isSize = within(0, 2 ** 62);
 const isMode = within(0, 0xffff);
 
 export const isStart = shape({ pid: isPid, hasTerminal: isFlag });
 export const isExit = shape({ exitCode: within(0, 255), isTimedOut: isFlag });
 export const isWritten = shape({ path: isText });
+export const isDiskSpace = shape({ usedBytes: isSize, totalBytes: isSize });
 export const isWatcher = shape({ id: isText });
 
 const hasProcessFields = shape({
@@ -70,7 +72,7 @@ export const isProcess = (value: unknown): value is ProcessEntry =>
 export const isEntry: Guard<Entry> = shape({
   path: isText,
   mode: isMode,
-  sizeBytes: within(0, 2 ** 62),
+  sizeBytes: isSize,
   owner: isText,
   group: isText,
   modifiedMs: within(-8.64e15, 8.64e15),

@@ -15,6 +15,7 @@ import {
   batchOf,
   type Guard,
   isChange,
+  isDiskSpace,
   isEntry,
   isExit,
   isProcess,
@@ -171,6 +172,11 @@ export abstract class Steps {
 
   removeWatcher(id: string, signal: AbortSignal): Promise<void> {
     return this.send(`remove watcher ${quoted(id)}`, { method: "removeWatcher", id }, { signal });
+  }
+
+  /** Measures the file system of the sandbox's root. */
+  diskSpace(signal: AbortSignal): Promise<{ usedBytes: number; totalBytes: number }> {
+    return this.#ask("measure the disk", { method: "diskSpace" }, { signal, guard: isDiskSpace });
   }
 
   /** Makes a call without a result. */

@@ -224,7 +224,7 @@ Deno.test("/v1 serves sandboxes through every node", async (t) => {
         "n1 /v1/vms/{id}/exec exec acme-default ok",
         "n1 /v1/vms/{id}/files put acme-default ok",
         "n2 SandboxService/Claim acme-default ok",
-        "n2 SandboxService/Run  ok",
+        "n2 SandboxService/Step  ok",
       ]
     ) assert(texts.includes(expected), `${expected} in ${texts.join("\n")}`);
     assert.doesNotMatch(texts.join(), /[0-9a-f]{12}/);

@@ -20,13 +20,11 @@ export const MAX_UPLOAD_PAUSE_MS = 60_000;
  * Headers that keep browsers from rendering a downloaded file. The content comes from a workload, and must
  * not run on the same origin as the dashboard.
  */
-export const DOWNLOAD_HEADERS = {
+export const FILE_HEADERS = {
   "content-type": "application/octet-stream",
   "content-disposition": "attachment",
   "x-content-type-options": "nosniff",
   "cache-control": "no-store",
-  // Closing the connection lets the client detect a truncated body.
-  "connection": "close",
 };
 
 /** Shared by all transfers, because they fill the same heap. */
@@ -41,7 +39,8 @@ export async function download(
   files: Pick<SingleFiles, "get">,
   { call, isHead, open, log }: { call: FileCall; isHead: boolean; open: Disposable; log: Log },
 ): Promise<Response> {
-  const headers = new Headers(DOWNLOAD_HEADERS);
+  // Closing the connection lets the client detect a truncated body.
+  const headers = new Headers({ ...FILE_HEADERS, connection: "close" });
   const body = await streamedBody(async function* (signal) {
     for await (const { sizeBytes, data } of files.get({ ...call, signal })) {
       headers.set("content-length", String(sizeBytes));
@@ -105,7 +104,7 @@ export async function streamedBody(
  */
 export async function upload(
   files: Pick<SingleFiles, "put">,
-  { call, request }: { call: FileCall; request: Request },
+  { call, request, body }: { call: FileCall; request: Request; body?: AsyncIterable<Uint8Array> },
 ): Promise<Response> {
   const action = `write to "${call.path.slice(0, 256)}"`;
   const length = request.headers.get("content-length");
@@ -116,17 +115,28 @@ export async function upload(
   if (sizeBytes > MAX_FILE_BYTES) {
     throw new HttpError(413, `Cannot ${action}: at most ${MAX_FILE_BYTES} bytes; use "hypercore cp"`);
   }
+  await receive(
+    (content) => files.put({ ...call, sizeBytes, ...content }),
+    { body: body ?? request.body ?? new Blob().stream(), action, signal: call.signal },
+  );
+  return new Response(null, { status: 204 });
+}
+
+/** Passes the body of an upload to `store`, whose signal also aborts if the client stalls. */
+export async function receive<T>(
+  store: (content: { data: AsyncGenerator<Uint8Array>; signal: AbortSignal }) => Promise<T>,
+  { body, action, signal }: { body: AsyncIterable<Uint8Array>; action: string; signal: AbortSignal },
+): Promise<T> {
   const left = (cause: unknown) => cannot(action, "canceled", "the client disconnected", { cause });
   const stalled = new AbortController();
-  const data = watchPauses(mapError(request.body ?? new Blob().stream(), left), () => stalled.abort());
-  using scope = new AbortScope([call.signal, stalled.signal]);
+  const data = watchPauses(mapError(body, left), () => stalled.abort());
+  using scope = new AbortScope([signal, stalled.signal]);
   try {
-    await files.put({ ...call, sizeBytes, data, signal: scope.signal });
+    return await store({ data, signal: scope.signal });
   } catch (error) {
     if (!stalled.signal.aborted) throw error;
     throw new HttpError(408, `Cannot ${action}: no data has arrived for ${MAX_UPLOAD_PAUSE_MS / 1000} s`);
   }
-  return new Response(null, { status: 204 });
 }
 
 /**

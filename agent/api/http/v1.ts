@@ -17,10 +17,11 @@ import { MAX_LIFE_MS } from "../../scheduling/pools/pool_request.ts";
 import { ACCESS_LOST } from "../guard.ts";
 import { JSON_LINES } from "../plain_streams.ts";
 import type { CommandOutputs } from "./command_outputs.ts";
-import { DOWNLOAD_HEADERS, streamedBody, upload, withStatus } from "./files.ts";
+import { streamedBody, upload, withStatus } from "./files.ts";
 import { HttpError } from "./http_error.ts";
 import type { Operation, QueryParameter } from "./openapi.ts";
 import { type AppContext, PATH, readRequest, type Route } from "./route.ts";
+import { sendFile } from "./sandbox_files.ts";
 
 /** Maximum number of sandboxes in a group. A larger `count` is rejected with 400. */
 export const MAX_GROUP_SIZE = 100;
@@ -173,26 +174,26 @@ async function exec(c: AppContext, call: SandboxCall, options: V1Options): Promi
   const [stdout, stderr] = ["stdout", "stderr"].map((name) =>
     held.use(options.outputs.open(name, call.client))
   );
+  const { events } = held.use(await sandbox.steps.start({ args: argv }, call.signal));
   if (stream === "0") {
-    const over = held.adopt(new AbortController(), (each) => each.abort());
     let exitCode: number | undefined;
-    for await (const part of sandbox.run(argv, AbortSignal.any([call.signal, over.signal]))) {
-      stdout.add(part.stdout);
-      stderr.add(part.stderr);
-      exitCode = part.exitCode;
+    for await (const event of events) {
+      if (event.type === "exit") exitCode = event.exitCode;
+      else ({ stdout, stderr })[event.type].add(event.data);
     }
     return c.json({ stdout: stdout.toBase64(), stderr: stderr.toBase64(), exit_code: exitCode });
   }
   const line = (value: object) => new TextEncoder().encode(`${JSON.stringify(value)}\n`);
-  const body = await streamedBody(async function* (signal) {
+  const body = await streamedBody(async function* () {
     let hasBegun = false;
     try {
-      for await (const part of sandbox.run(argv, signal)) {
-        stderr.add(part.stderr);
-        if (part.exitCode !== undefined) yield line({ exit_code: part.exitCode, stderr: stderr.toBase64() });
-        if (!part.stdout?.length) continue;
-        hasBegun = true;
-        yield line({ stdout: part.stdout.toBase64() });
+      for await (const event of events) {
+        if (event.type === "exit") yield line({ exit_code: event.exitCode, stderr: stderr.toBase64() });
+        else if (event.type === "stderr") stderr.add(event.data);
+        else {
+          hasBegun = true;
+          yield line({ stdout: event.data.toBase64() });
+        }
       }
     } catch (error) {
       if (!hasBegun) throw error;
@@ -208,19 +209,12 @@ async function transferFile(c: AppContext, call: SandboxCall, options: V1Options
     throw new HttpError(400, 'Cannot transfer the file: "path" must be an absolute path');
   }
   const isPut = c.req.method === "PUT";
-  const sandbox = await open(c, { ...options, call, verb: isPut ? "put" : "get" });
-  const { signal } = call;
-  if (isPut) {
-    const files = {
-      put: (content: Parameters<OpenSandbox["writeFile"]>[1]) => sandbox.writeFile(path, content),
-    };
-    return await upload(files, { call: { id: "", path, signal }, request: c.req.raw });
-  }
-  const body = await streamedBody(async function* (signal) {
-    for await (const { data } of sandbox.readFile(path, signal)) yield data;
-  }, { signal, open: c.var.held.move(), onError: c.env.cut });
-  if (c.req.method === "HEAD") await body.cancel();
-  return new Response(c.req.method === "HEAD" ? null : body, { headers: DOWNLOAD_HEADERS });
+  const { steps } = await open(c, { ...options, call, verb: isPut ? "put" : "get" });
+  if (!isPut) return await sendFile(c, { steps, path });
+  return await upload(
+    { put: async ({ data, signal }) => void await steps.writeFile(path, { data, signal }) },
+    { call: { id: "", path, signal: call.signal }, request: c.req.raw, body: c.env.body },
+  );
 }
 
 async function open(

@@ -1,6 +1,7 @@
 import { SandboxService } from "../../../proto/gen/hypercore/v1/sandbox_pb.ts";
 import { cannot, isUnreachable } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
+import type { Steps } from "../../../runtime/sandbox/steps.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { PEER_LIMITS } from "../../cluster/peer/limits.ts";
 import { NO_TIMEOUT, type PeerNetwork } from "../../cluster/peer/mod.ts";
@@ -10,14 +11,14 @@ import type { PoolRecords } from "../../scheduling/pools/pool_records.ts";
 import type { ClaimSettings } from "../pools/claim_files.ts";
 import { type AskNode, type ClaimNodes, Claims } from "./claims.ts";
 import { complete, type Details, type Listed } from "./details.ts";
+import { forward, OpenedSteps } from "./forwarding.ts";
 import { noSandbox, workloadIdOf } from "./ids.ts";
 import {
   covers,
   type NodeSandboxes,
   type NodeSandboxesOptions,
-  type Output,
   type SandboxNode,
-  type WriteRequest,
+  type Target,
 } from "./node_sandboxes.ts";
 
 /** Maximum number of one node's claims and steps that another node serves at a time. More get `exhausted`. */
@@ -47,10 +48,7 @@ export interface OpenSandbox {
   get(): Promise<Details>;
   /** Resolves once the sandbox can serve a step. */
   enter(): Promise<void>;
-  /** Runs a command, which is killed when the signal aborts. The caller must abort it if it stops reading. */
-  run(args: string[], signal: AbortSignal): AsyncIterable<Output>;
-  readFile(path: string, signal: AbortSignal): AsyncIterable<{ data: Uint8Array }>;
-  writeFile(path: string, options: { data: AsyncIterable<Uint8Array>; signal: AbortSignal }): Promise<void>;
+  steps: Steps;
   delete(): Promise<void>;
 }
 
@@ -133,30 +131,31 @@ export class ClusterSandboxes {
     const { client } = call;
     const { nodeId, pool } = this.#locate(id, client) ?? await this.#search(id, call);
     const [target, headers] = [{ client, id }, onBehalfOf(client.name)];
-    const connect = () => this.#node(nodeId, client);
     const { signal } = call;
     return {
       pool,
       get: async () => complete(await this.#lookup(nodeId).get(target, { signal, timeoutMs: ANSWER_MS })),
       enter: async () => void await this.#lookup(nodeId).enter(target, { signal, timeoutMs: DELETE_MS }),
-      async *run(args, signal) {
-        using node = connect();
-        yield* node.service.run({ target, args }, { signal, headers });
-      },
-      async *readFile(path, signal) {
-        using node = connect();
-        yield* node.service.readFile({ target, path }, { signal, headers });
-      },
-      async writeFile(path, { data, signal }) {
-        async function* requests(): AsyncGenerator<WriteRequest> {
-          yield { request: { case: "start", value: { target, path } } };
-          for await (const value of data) yield { request: { case: "data", value } };
-        }
-        using node = connect();
-        await node.service.writeFile(requests(), { signal, headers });
-      },
+      steps: this.#steps(nodeId, target),
       delete: async () => void await this.#lookup(nodeId).delete(target, { headers, timeoutMs: DELETE_MS }),
     };
+  }
+
+  #steps(nodeId: string, target: Target & { client: Principal }): Steps {
+    const { local, network } = this.#options;
+    return new OpenedSteps((request, options) => {
+      if (nodeId === this.#options.nodeId) return local.open(request, { ...options, target });
+      const [service, headers] = [
+        network.tenantClient(SandboxService, nodeId),
+        onBehalfOf(target.client.name),
+      ];
+      return forward(request, {
+        ...options,
+        target,
+        slot: this.#node(nodeId, target.client),
+        send: (requests, signal) => service.step(requests, { signal, headers }),
+      });
+    });
   }
 
   /** Looks a sandbox up without calling other nodes. */

@@ -49,9 +49,7 @@ export function openSandboxCalls(
       recorded: {
         claim: { fields: ["pool"] },
         delete: UNNAMED,
-        run: UNNAMED,
-        readFile: UNNAMED,
-        writeFile: UNNAMED,
+        step: UNNAMED,
       },
     })],
   };

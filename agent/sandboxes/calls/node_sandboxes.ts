@@ -1,15 +1,16 @@
 import type { CallOptions } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SandboxClient } from "../../../proto/gen/hypercore/v1/sandbox_pb.ts";
-import { RuntimeError, wrapError } from "../../../runtime/lib/errors.ts";
+import type { Request } from "../../../runtime/sandbox/calls.ts";
 import type { Helpers } from "../../../runtime/sandbox/helpers.ts";
-import { dataOf } from "../../calls/file_service.ts";
-import { takeStart } from "../../rpc/first_message.ts";
+import type { Channel, Part } from "../../../runtime/sandbox/reply.ts";
+import type { StepOptions } from "../../../runtime/sandbox/steps.ts";
 import { isRole, type Principal } from "../../rpc/principal.ts";
 import { scopeCovers } from "../../spec/scope_names.ts";
 import type { ClaimSettings } from "../pools/claim_files.ts";
 import type { Sandbox, Sandboxes } from "../pools/sandboxes.ts";
 import { type Details, detailsOf, type Listed, listedOf, plainSettings } from "./details.ts";
+import { serveForwarded, type StepRequest } from "./forwarding.ts";
 import { isIdOf, newSecret, noSandbox, sandboxId, workloadIdOf } from "./ids.ts";
 
 type Client = Pick<SandboxClient, "name" | "role" | "scope">;
@@ -22,23 +23,11 @@ type ClaimRequest = {
   settings?: ClaimSettings;
 };
 type ListRequest = Target & { metadata?: Record<string, string> };
-type RunRequest = { target?: Target; args: string[] };
-type FileRequest = { target?: Target; path: string };
-export type WriteRequest = {
-  request: { case: "start"; value: FileRequest } | { case: "data"; value: Uint8Array } | { case: undefined };
-};
 
 /** Names a sandbox, and the client that wants to use it. */
 export interface Target {
   client?: Client;
   id: string;
-}
-
-/** A part of a command's output. The last part has the exit code. */
-export interface Output {
-  stdout?: Uint8Array;
-  stderr?: Uint8Array;
-  exitCode?: number;
 }
 
 /** What this node's service and a client of another node's `SandboxService` have in common. */
@@ -48,9 +37,6 @@ export interface SandboxNode {
   enter(target: Target, call: Call): Partial<Details> | Promise<Partial<Details>>;
   list(request: ListRequest, call: Call): { sandboxes: Listed[] } | Promise<{ sandboxes: Listed[] }>;
   delete(target: Target, call: Partial<Call>): Promise<object>;
-  run(request: RunRequest, call: Call): AsyncIterable<Output>;
-  readFile(request: FileRequest, call: Call): AsyncIterable<{ data: Uint8Array }>;
-  writeFile(requests: AsyncIterable<WriteRequest>, call: Call): Promise<object>;
 }
 
 export interface NodeSandboxesOptions {
@@ -107,32 +93,18 @@ export class NodeSandboxes implements SandboxNode {
     return {};
   }
 
-  async *run({ target, args }: RunRequest, { signal }: Pick<Call, "signal">): AsyncGenerator<Output> {
+  step(requests: AsyncIterable<StepRequest>, { signal }: Pick<Call, "signal">): AsyncIterable<Part> {
+    return serveForwarded(requests, (target, request, data) => this.open(request, { target, data, signal }));
+  }
+
+  /** Opens a call of a sandbox's helper. A command gets the claim's variables. */
+  async open(request: Request, { target, ...options }: StepOptions & { target?: Target }): Promise<Channel> {
     const { id, claim } = this.#enter(target);
-    const env = Object.entries(claim.env).map(([name, value]) => `${name}=${value}`);
-    using process = await this.#options.helpers.of(id).start({ args, env }, signal).catch((error) => {
-      // `not-found` tells a client that its sandbox is gone, so a missing program needs another code.
-      this.#enter(target);
-      if (!(error instanceof RuntimeError) || !["not-found", "denied"].includes(error.code)) throw error;
-      throw wrapError(error, "invalid");
-    });
-    for await (const event of process.events) {
-      yield event.type === "exit" ? { exitCode: event.exitCode } : { [event.type]: event.data };
+    if (request.method === "start") {
+      const claimEnv = Object.entries(claim.env).map((entry) => entry.join("="));
+      request = { ...request, command: { ...request.command, claimEnv } };
     }
-  }
-
-  async *readFile(
-    { target, path }: FileRequest,
-    { signal }: Pick<Call, "signal">,
-  ): AsyncGenerator<{ data: Uint8Array }> {
-    using file = await this.#options.helpers.of(this.#enter(target).id).readFile(path, { signal });
-    for await (const data of file.chunks) yield { data };
-  }
-
-  async writeFile(requests: AsyncIterable<WriteRequest>, { signal }: Pick<Call, "signal">): Promise<object> {
-    const { start: { target, path }, rest } = await takeStart(requests, { action: "write a file" });
-    await this.#options.helpers.of(this.#enter(target).id).writeFile(path, { data: dataOf(rest), signal });
-    return {};
+    return await this.#options.helpers.of(id).open(request, options);
   }
 
   #find({ client, id }: Target): Sandbox | undefined {

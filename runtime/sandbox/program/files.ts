@@ -88,6 +88,13 @@ export async function remove(path: string): Promise<void> {
   if (statIfExists(path, Deno.lstatSync) !== undefined) await Deno.remove(path, { recursive: true });
 }
 
+export function diskSpace(): { usedBytes: number; totalBytes: number } {
+  const status = new BigUint64Array(16); // struct statvfs
+  checked(libc.statvfs(cString("/"), status));
+  const [, blockBytes, blocks, free] = Array.from(status, Number);
+  return { usedBytes: (blocks - free) * blockBytes, totalBytes: blocks * blockBytes };
+}
+
 function makeDirectories(path: string, owner: User | undefined): void {
   if (path === "" || statIfExists(path) !== undefined) return;
   makeDirectories(parentOf(path), owner);

@@ -5,7 +5,7 @@ import { reasonOf, RuntimeError } from "../../lib/errors.ts";
 import { Call, decodeJson, encodeJson, HELPER_VERSION, type Request } from "../calls.ts";
 import { encodeFrame, type Frame, FrameDecoder, MAX_REQUEST_BYTES } from "../frames.ts";
 import { describer, listDirectory } from "./entries.ts";
-import { makeDirectory, move, readFile, remove, writeFile } from "./files.ts";
+import { diskSpace, makeDirectory, move, readFile, remove, writeFile } from "./files.ts";
 import { Processes } from "./processes.ts";
 import { Relay } from "./relay.ts";
 import { checked, cString, libc, makePipe, Pipe, Poller, systemError } from "./system.ts";
@@ -99,6 +99,8 @@ async function handle(request: Request, call: Call): Promise<object | void> {
       return await readFile(locate(request).path, call);
     case "writeFile":
       return await writeFile(request, call);
+    case "diskSpace":
+      return diskSpace();
     case "stat":
       return describer()(locate(request).path);
     case "makeDirectory":

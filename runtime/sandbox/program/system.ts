@@ -36,6 +36,7 @@ export const libc = Deno.dlopen("libc.so.6", {
   ptsname: { parameters: ["i32"], result: "pointer" },
   read: { parameters: ["i32", "buffer", "usize"], result: "i32" },
   setgroups: { name: "syscall", parameters: ["i64", "i64", "buffer"], result: "i32" },
+  statvfs: { parameters: ["buffer", "buffer"], result: "i32" },
   statx: { parameters: ["i32", "buffer", "i32", "u32", "buffer"], result: "i32" },
   strerror: { parameters: ["i32"], result: "pointer" },
   syscall: { parameters: ["i64", "i64", "i64", "i64"], result: "i32" },

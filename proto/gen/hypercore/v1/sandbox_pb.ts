@@ -4,15 +4,13 @@
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
-import type { FileChunkSchema, WriteFilesResponseSchema } from "./files_pb.ts";
-import { file_hypercore_v1_files } from "./files_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
 
 /**
  * Describes the file hypercore/v1/sandbox.proto.
  */
 export const file_hypercore_v1_sandbox: GenFile = /*@__PURE__*/
-  fileDesc("ChpoeXBlcmNvcmUvdjEvc2FuZGJveC5wcm90bxIMaHlwZXJjb3JlLnYxIkkKDVNhbmRib3hDbGllbnQSDAoEbmFtZRgBIAEoCRIMCgRyb2xlGAIgASgJEhIKBXNjb3BlGAMgASgJSACIAQFCCAoGX3Njb3BlIp8BChNDbGFpbVNhbmRib3hSZXF1ZXN0EisKBmNsaWVudBgBIAEoCzIbLmh5cGVyY29yZS52MS5TYW5kYm94Q2xpZW50EgwKBHBvb2wYAiABKAkSDwoHbGlmZV9tcxgDIAEoDRINCgV3YWl0cxgEIAEoCBItCghzZXR0aW5ncxgFIAEoCzIbLmh5cGVyY29yZS52MS5DbGFpbVNldHRpbmdzIq8CCg1DbGFpbVNldHRpbmdzEjsKCG1ldGFkYXRhGAEgAygLMikuaHlwZXJjb3JlLnYxLkNsYWltU2V0dGluZ3MuTWV0YWRhdGFFbnRyeRIxCgNlbnYYAiADKAsyJC5oeXBlcmNvcmUudjEuQ2xhaW1TZXR0aW5ncy5FbnZFbnRyeRImCgNlMmIYAyABKAsyGS5oeXBlcmNvcmUudjEuRTJiU2V0dGluZ3MSKQoGZWdyZXNzGAQgASgLMhkuaHlwZXJjb3JlLnYxLkNsYWltRWdyZXNzGi8KDU1ldGFkYXRhRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ARoqCghFbnZFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIl4KC0UyYlNldHRpbmdzEhUKDXRyYWZmaWNfdG9rZW4YASABKAkSEgoKYXV0b19wYXVzZRgCIAEoCBITCgthdXRvX3Jlc3VtZRgDIAEoCBIPCgdsaWZlX21zGAQgASgNIioKC0NsYWltRWdyZXNzEg0KBWFsbG93GAEgAygJEgwKBGRlbnkYAiADKAkiaQoOQ2xhaW1lZFNhbmRib3gSCgoCaWQYASABKAkSDAoEcG9vbBgCIAEoCRIVCg1jbGFpbWVkX2F0X21zGAMgASgBEhEKCWlzX3BhdXNlZBgEIAEoCBITCgt0b2tlbl9uYW1lcxgFIAMoCSLDAQoOU2FuZGJveERldGFpbHMSLQoHc2FuZGJveBgBIAEoCzIcLmh5cGVyY29yZS52MS5DbGFpbWVkU2FuZGJveBItCghzZXR0aW5ncxgCIAEoCzIbLmh5cGVyY29yZS52MS5DbGFpbVNldHRpbmdzEhUKDWV4cGlyZXNfYXRfbXMYAyABKAESEgoKbWlsbGlfY3B1cxgEIAEoDRIUCgxtZW1vcnlfYnl0ZXMYBSABKAESEgoKZGlza19ieXRlcxgGIAEoASLEAQoUTGlzdFNhbmRib3hlc1JlcXVlc3QSKwoGY2xpZW50GAEgASgLMhsuaHlwZXJjb3JlLnYxLlNhbmRib3hDbGllbnQSCgoCaWQYAiABKAkSQgoIbWV0YWRhdGEYAyADKAsyMC5oeXBlcmNvcmUudjEuTGlzdFNhbmRib3hlc1JlcXVlc3QuTWV0YWRhdGFFbnRyeRovCg1NZXRhZGF0YUVudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiSAoVTGlzdFNhbmRib3hlc1Jlc3BvbnNlEi8KCXNhbmRib3hlcxgBIAMoCzIcLmh5cGVyY29yZS52MS5DbGFpbWVkU2FuZGJveCJICg1TYW5kYm94VGFyZ2V0EisKBmNsaWVudBgBIAEoCzIbLmh5cGVyY29yZS52MS5TYW5kYm94Q2xpZW50EgoKAmlkGAIgASgJIhcKFURlbGV0ZVNhbmRib3hSZXNwb25zZSJQChNSdW5JblNhbmRib3hSZXF1ZXN0EisKBnRhcmdldBgBIAEoCzIbLmh5cGVyY29yZS52MS5TYW5kYm94VGFyZ2V0EgwKBGFyZ3MYAiADKAkiVQoNU2FuZGJveE91dHB1dBIOCgZzdGRvdXQYASABKAwSDgoGc3RkZXJyGAIgASgMEhYKCWV4aXRfY29kZRgDIAEoDUgAiAEBQgwKCl9leGl0X2NvZGUiSAoLU2FuZGJveEZpbGUSKwoGdGFyZ2V0GAEgASgLMhsuaHlwZXJjb3JlLnYxLlNhbmRib3hUYXJnZXQSDAoEcGF0aBgCIAEoCSJgChdXcml0ZVNhbmRib3hGaWxlUmVxdWVzdBIqCgVzdGFydBgBIAEoCzIZLmh5cGVyY29yZS52MS5TYW5kYm94RmlsZUgAEg4KBGRhdGEYAiABKAxIAEIJCgdyZXF1ZXN0IjwKD0NyZWF0ZVZtUmVxdWVzdBIUCgxyZXN0b3JlX3Bvb2wYASABKAkSEwoLdHRsX3NlY29uZHMYAiABKA0iHgoQQ3JlYXRlVm1SZXNwb25zZRIKCgJpZBgBIAEoCSJQChRDcmVhdGVWbUdyb3VwUmVxdWVzdBINCgVjb3VudBgBIAEoDRIUCgxyZXN0b3JlX3Bvb2wYAiABKAkSEwoLdHRsX3NlY29uZHMYAyABKA0iLAoGVm1MaXN0EgsKA2lkcxgBIAMoCRIVCg1taXNzaW5nX25vZGVzGAIgAygJIhkKCVZtQ29tbWFuZBIMCgRhcmd2GAEgAygJIkQKD1ZtQ29tbWFuZFJlc3VsdBIOCgZzdGRvdXQYASABKAwSDgoGc3RkZXJyGAIgASgMEhEKCWV4aXRfY29kZRgDIAEoDTLgBAoOU2FuZGJveFNlcnZpY2USSAoFQ2xhaW0SIS5oeXBlcmNvcmUudjEuQ2xhaW1TYW5kYm94UmVxdWVzdBocLmh5cGVyY29yZS52MS5DbGFpbWVkU2FuZGJveBJPCgRMaXN0EiIuaHlwZXJjb3JlLnYxLkxpc3RTYW5kYm94ZXNSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkxpc3RTYW5kYm94ZXNSZXNwb25zZRJACgNHZXQSGy5oeXBlcmNvcmUudjEuU2FuZGJveFRhcmdldBocLmh5cGVyY29yZS52MS5TYW5kYm94RGV0YWlscxJCCgVFbnRlchIbLmh5cGVyY29yZS52MS5TYW5kYm94VGFyZ2V0GhwuaHlwZXJjb3JlLnYxLlNhbmRib3hEZXRhaWxzEkoKBkRlbGV0ZRIbLmh5cGVyY29yZS52MS5TYW5kYm94VGFyZ2V0GiMuaHlwZXJjb3JlLnYxLkRlbGV0ZVNhbmRib3hSZXNwb25zZRJHCgNSdW4SIS5oeXBlcmNvcmUudjEuUnVuSW5TYW5kYm94UmVxdWVzdBobLmh5cGVyY29yZS52MS5TYW5kYm94T3V0cHV0MAESQAoIUmVhZEZpbGUSGS5oeXBlcmNvcmUudjEuU2FuZGJveEZpbGUaFy5oeXBlcmNvcmUudjEuRmlsZUNodW5rMAESVgoJV3JpdGVGaWxlEiUuaHlwZXJjb3JlLnYxLldyaXRlU2FuZGJveEZpbGVSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLldyaXRlRmlsZXNSZXNwb25zZSgBYgZwcm90bzM", [file_hypercore_v1_files]);
+  fileDesc("ChpoeXBlcmNvcmUvdjEvc2FuZGJveC5wcm90bxIMaHlwZXJjb3JlLnYxIkkKDVNhbmRib3hDbGllbnQSDAoEbmFtZRgBIAEoCRIMCgRyb2xlGAIgASgJEhIKBXNjb3BlGAMgASgJSACIAQFCCAoGX3Njb3BlIp8BChNDbGFpbVNhbmRib3hSZXF1ZXN0EisKBmNsaWVudBgBIAEoCzIbLmh5cGVyY29yZS52MS5TYW5kYm94Q2xpZW50EgwKBHBvb2wYAiABKAkSDwoHbGlmZV9tcxgDIAEoDRINCgV3YWl0cxgEIAEoCBItCghzZXR0aW5ncxgFIAEoCzIbLmh5cGVyY29yZS52MS5DbGFpbVNldHRpbmdzIq8CCg1DbGFpbVNldHRpbmdzEjsKCG1ldGFkYXRhGAEgAygLMikuaHlwZXJjb3JlLnYxLkNsYWltU2V0dGluZ3MuTWV0YWRhdGFFbnRyeRIxCgNlbnYYAiADKAsyJC5oeXBlcmNvcmUudjEuQ2xhaW1TZXR0aW5ncy5FbnZFbnRyeRImCgNlMmIYAyABKAsyGS5oeXBlcmNvcmUudjEuRTJiU2V0dGluZ3MSKQoGZWdyZXNzGAQgASgLMhkuaHlwZXJjb3JlLnYxLkNsYWltRWdyZXNzGi8KDU1ldGFkYXRhRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ARoqCghFbnZFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIl4KC0UyYlNldHRpbmdzEhUKDXRyYWZmaWNfdG9rZW4YASABKAkSEgoKYXV0b19wYXVzZRgCIAEoCBITCgthdXRvX3Jlc3VtZRgDIAEoCBIPCgdsaWZlX21zGAQgASgNIioKC0NsYWltRWdyZXNzEg0KBWFsbG93GAEgAygJEgwKBGRlbnkYAiADKAkiaQoOQ2xhaW1lZFNhbmRib3gSCgoCaWQYASABKAkSDAoEcG9vbBgCIAEoCRIVCg1jbGFpbWVkX2F0X21zGAMgASgBEhEKCWlzX3BhdXNlZBgEIAEoCBITCgt0b2tlbl9uYW1lcxgFIAMoCSLDAQoOU2FuZGJveERldGFpbHMSLQoHc2FuZGJveBgBIAEoCzIcLmh5cGVyY29yZS52MS5DbGFpbWVkU2FuZGJveBItCghzZXR0aW5ncxgCIAEoCzIbLmh5cGVyY29yZS52MS5DbGFpbVNldHRpbmdzEhUKDWV4cGlyZXNfYXRfbXMYAyABKAESEgoKbWlsbGlfY3B1cxgEIAEoDRIUCgxtZW1vcnlfYnl0ZXMYBSABKAESEgoKZGlza19ieXRlcxgGIAEoASLEAQoUTGlzdFNhbmRib3hlc1JlcXVlc3QSKwoGY2xpZW50GAEgASgLMhsuaHlwZXJjb3JlLnYxLlNhbmRib3hDbGllbnQSCgoCaWQYAiABKAkSQgoIbWV0YWRhdGEYAyADKAsyMC5oeXBlcmNvcmUudjEuTGlzdFNhbmRib3hlc1JlcXVlc3QuTWV0YWRhdGFFbnRyeRovCg1NZXRhZGF0YUVudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiSAoVTGlzdFNhbmRib3hlc1Jlc3BvbnNlEi8KCXNhbmRib3hlcxgBIAMoCzIcLmh5cGVyY29yZS52MS5DbGFpbWVkU2FuZGJveCJICg1TYW5kYm94VGFyZ2V0EisKBmNsaWVudBgBIAEoCzIbLmh5cGVyY29yZS52MS5TYW5kYm94Q2xpZW50EgoKAmlkGAIgASgJIhcKFURlbGV0ZVNhbmRib3hSZXNwb25zZSK7AQoSU2FuZGJveFN0ZXBSZXF1ZXN0EjcKBXN0YXJ0GAEgASgLMiYuaHlwZXJjb3JlLnYxLlNhbmRib3hTdGVwUmVxdWVzdC5TdGFydEgAEg4KBGRhdGEYAiABKAxIABINCgNlbmQYAyABKAhIABpCCgVTdGFydBIrCgZ0YXJnZXQYASABKAsyGy5oeXBlcmNvcmUudjEuU2FuZGJveFRhcmdldBIMCgRqc29uGAIgASgJQgkKB3JlcXVlc3QiNAoTU2FuZGJveFN0ZXBSZXNwb25zZRIMCgRraW5kGAEgASgJEg8KB3BheWxvYWQYAiABKAwiPAoPQ3JlYXRlVm1SZXF1ZXN0EhQKDHJlc3RvcmVfcG9vbBgBIAEoCRITCgt0dGxfc2Vjb25kcxgCIAEoDSIeChBDcmVhdGVWbVJlc3BvbnNlEgoKAmlkGAEgASgJIlAKFENyZWF0ZVZtR3JvdXBSZXF1ZXN0Eg0KBWNvdW50GAEgASgNEhQKDHJlc3RvcmVfcG9vbBgCIAEoCRITCgt0dGxfc2Vjb25kcxgDIAEoDSIsCgZWbUxpc3QSCwoDaWRzGAEgAygJEhUKDW1pc3Npbmdfbm9kZXMYAiADKAkiGQoJVm1Db21tYW5kEgwKBGFyZ3YYASADKAkiRAoPVm1Db21tYW5kUmVzdWx0Eg4KBnN0ZG91dBgBIAEoDBIOCgZzdGRlcnIYAiABKAwSEQoJZXhpdF9jb2RlGAMgASgNMs4DCg5TYW5kYm94U2VydmljZRJICgVDbGFpbRIhLmh5cGVyY29yZS52MS5DbGFpbVNhbmRib3hSZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLkNsYWltZWRTYW5kYm94Ek8KBExpc3QSIi5oeXBlcmNvcmUudjEuTGlzdFNhbmRib3hlc1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuTGlzdFNhbmRib3hlc1Jlc3BvbnNlEkAKA0dldBIbLmh5cGVyY29yZS52MS5TYW5kYm94VGFyZ2V0GhwuaHlwZXJjb3JlLnYxLlNhbmRib3hEZXRhaWxzEkIKBUVudGVyEhsuaHlwZXJjb3JlLnYxLlNhbmRib3hUYXJnZXQaHC5oeXBlcmNvcmUudjEuU2FuZGJveERldGFpbHMSSgoGRGVsZXRlEhsuaHlwZXJjb3JlLnYxLlNhbmRib3hUYXJnZXQaIy5oeXBlcmNvcmUudjEuRGVsZXRlU2FuZGJveFJlc3BvbnNlEk8KBFN0ZXASIC5oeXBlcmNvcmUudjEuU2FuZGJveFN0ZXBSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLlNhbmRib3hTdGVwUmVzcG9uc2UoATABYgZwcm90bzM");
 
 /**
  * The client on whose behalf a node calls.
@@ -353,88 +351,17 @@ export const DeleteSandboxResponseSchema: GenMessage<DeleteSandboxResponse> = /*
   messageDesc(file_hypercore_v1_sandbox, 10);
 
 /**
- * @generated from message hypercore.v1.RunInSandboxRequest
+ * @generated from message hypercore.v1.SandboxStepRequest
  */
-export type RunInSandboxRequest = Message<"hypercore.v1.RunInSandboxRequest"> & {
+export type SandboxStepRequest = Message<"hypercore.v1.SandboxStepRequest"> & {
   /**
-   * @generated from field: hypercore.v1.SandboxTarget target = 1;
-   */
-  target?: SandboxTarget | undefined;
-
-  /**
-   * @generated from field: repeated string args = 2;
-   */
-  args: string[];
-};
-
-/**
- * Describes the message hypercore.v1.RunInSandboxRequest.
- * Use `create(RunInSandboxRequestSchema)` to create a new message.
- */
-export const RunInSandboxRequestSchema: GenMessage<RunInSandboxRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 11);
-
-/**
- * @generated from message hypercore.v1.SandboxOutput
- */
-export type SandboxOutput = Message<"hypercore.v1.SandboxOutput"> & {
-  /**
-   * @generated from field: bytes stdout = 1;
-   */
-  stdout: Uint8Array;
-
-  /**
-   * @generated from field: bytes stderr = 2;
-   */
-  stderr: Uint8Array;
-
-  /**
-   * @generated from field: optional uint32 exit_code = 3;
-   */
-  exitCode?: number | undefined;
-};
-
-/**
- * Describes the message hypercore.v1.SandboxOutput.
- * Use `create(SandboxOutputSchema)` to create a new message.
- */
-export const SandboxOutputSchema: GenMessage<SandboxOutput> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 12);
-
-/**
- * @generated from message hypercore.v1.SandboxFile
- */
-export type SandboxFile = Message<"hypercore.v1.SandboxFile"> & {
-  /**
-   * @generated from field: hypercore.v1.SandboxTarget target = 1;
-   */
-  target?: SandboxTarget | undefined;
-
-  /**
-   * @generated from field: string path = 2;
-   */
-  path: string;
-};
-
-/**
- * Describes the message hypercore.v1.SandboxFile.
- * Use `create(SandboxFileSchema)` to create a new message.
- */
-export const SandboxFileSchema: GenMessage<SandboxFile> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 13);
-
-/**
- * @generated from message hypercore.v1.WriteSandboxFileRequest
- */
-export type WriteSandboxFileRequest = Message<"hypercore.v1.WriteSandboxFileRequest"> & {
-  /**
-   * @generated from oneof hypercore.v1.WriteSandboxFileRequest.request
+   * @generated from oneof hypercore.v1.SandboxStepRequest.request
    */
   request: {
     /**
-     * @generated from field: hypercore.v1.SandboxFile start = 1;
+     * @generated from field: hypercore.v1.SandboxStepRequest.Start start = 1;
      */
-    value: SandboxFile;
+    value: SandboxStepRequest_Start;
     case: "start";
   } | {
     /**
@@ -442,15 +369,71 @@ export type WriteSandboxFileRequest = Message<"hypercore.v1.WriteSandboxFileRequ
      */
     value: Uint8Array;
     case: "data";
+  } | {
+    /**
+     * Marks the input as complete. Without it, no file is replaced.
+     *
+     * @generated from field: bool end = 3;
+     */
+    value: boolean;
+    case: "end";
   } | { case: undefined; value?: undefined };
 };
 
 /**
- * Describes the message hypercore.v1.WriteSandboxFileRequest.
- * Use `create(WriteSandboxFileRequestSchema)` to create a new message.
+ * Describes the message hypercore.v1.SandboxStepRequest.
+ * Use `create(SandboxStepRequestSchema)` to create a new message.
  */
-export const WriteSandboxFileRequestSchema: GenMessage<WriteSandboxFileRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 14);
+export const SandboxStepRequestSchema: GenMessage<SandboxStepRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_sandbox, 11);
+
+/**
+ * @generated from message hypercore.v1.SandboxStepRequest.Start
+ */
+export type SandboxStepRequest_Start = Message<"hypercore.v1.SandboxStepRequest.Start"> & {
+  /**
+   * @generated from field: hypercore.v1.SandboxTarget target = 1;
+   */
+  target?: SandboxTarget | undefined;
+
+  /**
+   * The request to the helper.
+   *
+   * @generated from field: string json = 2;
+   */
+  json: string;
+};
+
+/**
+ * Describes the message hypercore.v1.SandboxStepRequest.Start.
+ * Use `create(SandboxStepRequest_StartSchema)` to create a new message.
+ */
+export const SandboxStepRequest_StartSchema: GenMessage<SandboxStepRequest_Start> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_sandbox, 11, 0);
+
+/**
+ * A frame of the helper, whose content nobody has checked.
+ *
+ * @generated from message hypercore.v1.SandboxStepResponse
+ */
+export type SandboxStepResponse = Message<"hypercore.v1.SandboxStepResponse"> & {
+  /**
+   * @generated from field: string kind = 1;
+   */
+  kind: string;
+
+  /**
+   * @generated from field: bytes payload = 2;
+   */
+  payload: Uint8Array;
+};
+
+/**
+ * Describes the message hypercore.v1.SandboxStepResponse.
+ * Use `create(SandboxStepResponseSchema)` to create a new message.
+ */
+export const SandboxStepResponseSchema: GenMessage<SandboxStepResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_sandbox, 12);
 
 /**
  * @generated from message hypercore.v1.CreateVmRequest
@@ -476,7 +459,7 @@ export type CreateVmRequest = Message<"hypercore.v1.CreateVmRequest"> & {
  * Use `create(CreateVmRequestSchema)` to create a new message.
  */
 export const CreateVmRequestSchema: GenMessage<CreateVmRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 15);
+  messageDesc(file_hypercore_v1_sandbox, 13);
 
 /**
  * @generated from message hypercore.v1.CreateVmResponse
@@ -493,7 +476,7 @@ export type CreateVmResponse = Message<"hypercore.v1.CreateVmResponse"> & {
  * Use `create(CreateVmResponseSchema)` to create a new message.
  */
 export const CreateVmResponseSchema: GenMessage<CreateVmResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 16);
+  messageDesc(file_hypercore_v1_sandbox, 14);
 
 /**
  * @generated from message hypercore.v1.CreateVmGroupRequest
@@ -526,7 +509,7 @@ export type CreateVmGroupRequest = Message<"hypercore.v1.CreateVmGroupRequest"> 
  * Use `create(CreateVmGroupRequestSchema)` to create a new message.
  */
 export const CreateVmGroupRequestSchema: GenMessage<CreateVmGroupRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 17);
+  messageDesc(file_hypercore_v1_sandbox, 15);
 
 /**
  * @generated from message hypercore.v1.VmList
@@ -550,7 +533,7 @@ export type VmList = Message<"hypercore.v1.VmList"> & {
  * Use `create(VmListSchema)` to create a new message.
  */
 export const VmListSchema: GenMessage<VmList> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 18);
+  messageDesc(file_hypercore_v1_sandbox, 16);
 
 /**
  * @generated from message hypercore.v1.VmCommand
@@ -569,7 +552,7 @@ export type VmCommand = Message<"hypercore.v1.VmCommand"> & {
  * Use `create(VmCommandSchema)` to create a new message.
  */
 export const VmCommandSchema: GenMessage<VmCommand> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 19);
+  messageDesc(file_hypercore_v1_sandbox, 17);
 
 /**
  * @generated from message hypercore.v1.VmCommandResult
@@ -598,7 +581,7 @@ export type VmCommandResult = Message<"hypercore.v1.VmCommandResult"> & {
  * Use `create(VmCommandResultSchema)` to create a new message.
  */
 export const VmCommandResultSchema: GenMessage<VmCommandResult> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 20);
+  messageDesc(file_hypercore_v1_sandbox, 18);
 
 /**
  * The sandboxes of one node. Only between nodes. Implemented in agent/sandboxes/calls/node_sandboxes.ts.
@@ -651,32 +634,14 @@ export const SandboxService: GenService<{
     output: typeof DeleteSandboxResponseSchema;
   },
   /**
-   * Runs a command, which is killed if the call is canceled. The last message has the exit code.
+   * Carries one call of a sandbox's helper, as runtime/sandbox/calls.ts describes it. The first request carries `start`.
    *
-   * @generated from rpc hypercore.v1.SandboxService.Run
+   * @generated from rpc hypercore.v1.SandboxService.Step
    */
-  run: {
-    methodKind: "server_streaming";
-    input: typeof RunInSandboxRequestSchema;
-    output: typeof SandboxOutputSchema;
-  },
-  /**
-   * @generated from rpc hypercore.v1.SandboxService.ReadFile
-   */
-  readFile: {
-    methodKind: "server_streaming";
-    input: typeof SandboxFileSchema;
-    output: typeof FileChunkSchema;
-  },
-  /**
-   * Replaces a file once all the data has arrived. The first request carries `start`.
-   *
-   * @generated from rpc hypercore.v1.SandboxService.WriteFile
-   */
-  writeFile: {
-    methodKind: "client_streaming";
-    input: typeof WriteSandboxFileRequestSchema;
-    output: typeof WriteFilesResponseSchema;
+  step: {
+    methodKind: "bidi_streaming";
+    input: typeof SandboxStepRequestSchema;
+    output: typeof SandboxStepResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_sandbox, 0);
