@@ -8,6 +8,7 @@
 import { Mutex } from "async-mutex";
 import type { Changes } from "../../runtime/lib/changes.ts";
 import { onFailure } from "../../runtime/lib/log.ts";
+import type { Attachments } from "../../runtime/network/attachments.ts";
 import type { HostNetwork } from "../../runtime/network/host_network.ts";
 import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";
@@ -21,6 +22,8 @@ import type { WorkloadManager } from "../workloads/manager.ts";
 import type { DomainNetwork } from "./certificates/domain_check.ts";
 import { Certificates, type CertificatesOptions } from "./certificates/mod.ts";
 import { type ContainmentOptions, ScopeContainment } from "./containment.ts";
+import { DomainLookups } from "./discovery/domain_lookups.ts";
+import { upstreamServers } from "./discovery/node_resolvers.ts";
 import { type DiscoveryOptions, openDiscovery } from "./discovery/mod.ts";
 import type { PrivateNetworks } from "./discovery/private_networks.ts";
 import { Ingress, type IngressOptions } from "./ingress/mod.ts";
@@ -68,12 +71,18 @@ export function openHostPorts({ config }: NodeContext, options: HostPortsOptions
 
 /**
  * Restores the private networks of the adopted workloads, so that the workloads can find each other before
- * this node has joined the cluster.
+ * this node has joined the cluster. From then on, the domains in their egress rules resolve too.
  */
 export async function openPrivateNetworks(
   { config, stack, log }: NodeContext,
-  { networks, proxy, manager }: Pick<DiscoveryOptions, "networks" | "proxy" | "manager">,
+  { networks, attachments, proxy, manager }:
+    & Pick<NetworkOptions, "proxy" | "manager">
+    & { networks: DiscoveryOptions["networks"]; attachments: Pick<Attachments, "openAddresses"> },
 ): Promise<PrivateNetworks> {
+  const servers = () => upstreamServers(config.dns);
+  const lookups = stack.use(new DomainLookups({ manager, attachments, servers, log }));
+  lookups.start();
+  proxy.lookUp = (client, name) => lookups.lookUp(client, name);
   return stack.use(await openDiscovery({ config, networks, proxy, manager, log }));
 }
 

@@ -85,7 +85,7 @@ export interface NodeOptions {
     | "setPrivateNetworks"
     | "virtualNetwork"
   >;
-  attachments: Pick<Attachments, "attachProbe" | "claimSubnet">;
+  attachments: Pick<Attachments, "attachProbe" | "claimSubnet" | "openAddresses">;
   /**
    * Tunnel for container traffic between nodes. Absent if the nodes share one network, for example when they
    * run in one process.

@@ -16,7 +16,7 @@ import { NAME_SERVER_PORT } from "../../runtime/lib/hosts.ts";
 import { DnsServer } from "./dns/dns_server.ts";
 import { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits, workerLimits } from "./limits.ts";
 import { NameResolver } from "./names/name_resolver.ts";
-import type { NameTable } from "./names/table.ts";
+import type { LookUp, NameTable } from "./names/table.ts";
 import { PortChecks, portKey, portsOf, without, withoutUdp } from "./ports.ts";
 import { hostPortsOf, storeGroups, UNGROUPED } from "./routing/route_groups.ts";
 import { PasswordThread } from "./rules/password_thread.ts";
@@ -135,7 +135,8 @@ class Supervisor implements ReplaceableProxy {
    */
   #version = 1;
   readonly #handOvers: HandOvers;
-  readonly #names = new NameResolver();
+  readonly #names = new NameResolver((client, name) => this.lookUp?.(client, name));
+  lookUp?: LookUp;
   #dns?: DnsServer;
   readonly #passwords: PasswordThread;
   /** Summed counters of workers that have crashed. */

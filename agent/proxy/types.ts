@@ -2,7 +2,7 @@ import type { RelayKeys } from "../../runtime/contract/relay.ts";
 import type { KeyPair } from "../../runtime/deno/listeners.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ProxyLimits } from "./limits.ts";
-import type { NameTable } from "./names/table.ts";
+import type { LookUp, NameTable } from "./names/table.ts";
 import type { PathRule } from "./rules/path_rule.ts";
 import type { AccessLogOptions } from "./telemetry/access_log.ts";
 import type { ServiceRequests } from "./telemetry/service_requests.ts";
@@ -391,6 +391,8 @@ export interface Proxy extends AsyncDisposable {
   setChallenges(challenges: ReadonlyMap<string, string>): Promise<PortFailure[]>;
   /** Replaces the given parts of the name server's table. The DNS port opens when `clients` is first set. */
   setNames(change: Partial<NameTable>): Promise<void>;
+  /** Resolves names for the name server's clients that have `domains`. While it is absent, their queries fail. */
+  lookUp?: LookUp;
   /**
    * Replaces the addresses by which allow lists recognize workloads. Resolves once all workers use the new
    * addresses.

@@ -1,5 +1,5 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { NetworkRules } from "../../runtime/contract/network_rules.ts";
+import type { ClaimRules, NetworkRules } from "../../runtime/contract/network_rules.ts";
 import type { SignatureRule } from "../../runtime/image/mod.ts";
 import { cannot, type RuntimeError } from "../../runtime/lib/errors.ts";
 import { isOfManagedDirectory } from "../../runtime/volumes/generated_names.ts";
@@ -344,9 +344,9 @@ export interface AdmissionPolicies<Policy = unknown> {
   ): Admission;
   /**
    * Returns the network restrictions for a workload with the policy `own`, or undefined if its network is
-   * unrestricted.
+   * unrestricted. `claimed` are the rules of a sandbox's claim.
    */
-  networkRules(own: Policy | undefined): NetworkRules | undefined;
+  networkRules(own: Policy | undefined, claimed?: ClaimRules): NetworkRules | undefined;
   /** Returns a suspended scope that includes a workload; undefined if there is none, or the records are not open yet. */
   suspendedScope(request: VmSpawnRequest): string | undefined;
 }

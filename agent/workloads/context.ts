@@ -120,7 +120,11 @@ export interface HigherSubsystems {
   /** Throws `unavailable` if a workload is a single worker that another node may be running. Waits for the cluster. */
   readonly requireLease?: (workload: Workload, signal: AbortSignal) => Promise<void>;
   readonly scopeRoom?: ScopeRoom;
-  readonly discovery?: { readonly directory: { ownersOf(address: string): string[] } };
+  readonly discovery?: {
+    readonly directory: { ownersOf(address: string): string[] };
+    /** Resolves once the name server knows the current network rules of the workloads. */
+    sendClients(): Promise<void>;
+  };
   readonly storage?: {
     /** Throws `precondition` if the image of a request is not for this node's CPU. */
     checkPlatform(request: VmSpawnRequest): Promise<void>;

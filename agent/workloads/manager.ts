@@ -3,7 +3,7 @@ import { isOneOf } from "../../runtime/lib/one_of.ts";
 import { untilAborted } from "../../runtime/lib/async.ts";
 import type { BackupPolicy, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { PreviewRequest, PreviewResponse } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import type { Containment } from "../../runtime/contract/network_rules.ts";
+import type { ClaimRules, Containment } from "../../runtime/contract/network_rules.ts";
 import type { ContainerEngine, CreateOptions, Footprint } from "../../runtime/engine.ts";
 import { cannot, RuntimeError } from "../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../runtime/volumes/generated_names.ts";
@@ -194,7 +194,7 @@ export class WorkloadManager implements AsyncDisposable {
     const context = this.#context;
     for (const workload of context.workloads.values()) {
       context.background("cannot change the network rules of a workload", workload.id, () => {
-        return context.queue.run(workload.id, () => this.#applyNetworkPolicy(workload, isFirst));
+        return context.queue.run(workload.id, () => this.#applyNetworkPolicy(workload, { isFirst }));
       });
     }
   }
@@ -210,7 +210,7 @@ export class WorkloadManager implements AsyncDisposable {
         this.#awaitingContainment.delete(workload);
         const applied = workload.container?.networkRules?.containment;
         if (isDeepStrictEqual(applied, this.#containmentOf(workload, applied))) return;
-        await this.#applyNetworkPolicy(workload, false);
+        await this.#applyNetworkPolicy(workload);
       };
       context.background("cannot change the containment of a workload", workload.id, () => {
         return context.queue.run(workload.id, apply).finally(() =>
@@ -220,25 +220,44 @@ export class WorkloadManager implements AsyncDisposable {
     }
   }
 
+  /**
+   * Restricts a running sandbox by the rules of its claim, and resolves once they are in force. They are stored with
+   * the container, so they also apply after each later start.
+   */
+  async restrictEgress(workload: Workload, claimed: ClaimRules): Promise<void> {
+    const { queue, options: { later } } = this.#context;
+    if (workload.spec.networkMode?.type === "host") {
+      throw cannot("restrict the sandbox's egress", "invalid", "its pool uses the node's network");
+    }
+    await queue.run(workload.id, () => this.#applyNetworkPolicy(workload, { claimed }));
+    await later.discovery?.sendClients();
+    if (workload.phase === "running" && workload.container?.networkRules?.claimed !== undefined) return;
+    throw cannot("restrict the sandbox's egress", "unavailable", "it has stopped");
+  }
+
   /** Returns the containment that a container needs. It keeps the `applied` one until the cluster's records are open. */
   #containmentOf({ record }: Workload, applied: Containment | undefined): Containment | undefined {
     const { apps } = this.#context.options.later;
     return apps === undefined ? applied : apps.containmentOf(record.request, { wasFree: !applied });
   }
 
-  async #applyNetworkPolicy(workload: Workload, isFirst: boolean): Promise<void> {
+  async #applyNetworkPolicy(
+    workload: Workload,
+    { isFirst, claimed }: { isFirst?: boolean; claimed?: ClaimRules } = {},
+  ): Promise<void> {
     const { engine, log, policies } = this.#context.options;
     const { id, record } = workload;
     if (workload.phase === "stopping" || this.find(id) !== workload) return;
     const { own } = await policies.choose(record.request);
     const { networkRules } = isFirst && workload.container || await engine.get(id);
     const containment = this.#containmentOf(workload, networkRules?.containment);
-    const rules = networkRulesFor(workload.spec, { ofPolicies: policies.networkRules(own), containment });
+    const ofPolicies = policies.networkRules(own, claimed ?? networkRules?.claimed);
+    const rules = networkRulesFor(workload.spec, { ofPolicies, containment });
     if (JSON.stringify(networkRules) === JSON.stringify(rules)) return;
     await engine.setNetworkRules(id, rules);
     workload.container &&= { ...workload.container, networkRules: rules };
     this.#context.options.onChange();
-    log.info("network rules of a workload changed", { id });
+    if (claimed === undefined) log.info("network rules of a workload changed", { id });
   }
 
   /** Stops and removes a workload. Throws `not-found`. */

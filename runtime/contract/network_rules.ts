@@ -1,3 +1,8 @@
+import { contains } from "../lib/cidr.ts";
+
+export const ALL_IPV4 = "0.0.0.0/0";
+const DNS_PORT = 53;
+
 /** A range of ports, inclusive. */
 export interface PortRange {
   from: number;
@@ -8,6 +13,8 @@ export interface PortRange {
 export interface EgressRule {
   /** IPv4 or IPv6 network in canonical form. */
   cidr: string;
+  /** Only in {@linkcode NetworkRules.egressDomains}; see ../lib/domains.ts. The rule then covers its addresses within `cidr`. */
+  domain?: string;
   protocol: "tcp" | "udp" | "icmp" | "any";
   /** Permitted TCP and UDP ports. If absent, all ports are permitted. */
   ports?: readonly PortRange[];
@@ -26,6 +33,13 @@ export interface NetworkRules {
    */
   egressIpv6?: readonly EgressRule[];
   /**
+   * Further IPv4 destinations, by domain. Applies only if `egress` is set. If present, even if empty, the container
+   * reaches the node's name server, which resolves no other names of the outside for it.
+   */
+  egressDomains?: readonly EgressRule[];
+  /** What the claim of a sandbox has asked for. The fields above include its `egress` and `egressDomains`. */
+  claimed?: ClaimRules;
+  /**
    * Ports at which the container can be reached. If absent, all ports are reachable. If the list is empty,
    * none is.
    */
@@ -41,6 +55,12 @@ export interface NetworkRules {
   containment?: Containment;
 }
 
+/** The restriction by a sandbox's claim. It always closes IPv6. */
+export interface ClaimRules extends Pick<NetworkRules, "egress" | "egressDomains"> {
+  /** Networks in canonical form that are closed, whatever other rules allow. The node's name server is exempt. */
+  denial?: { networks: readonly string[]; exceptions: readonly string[] };
+}
+
 /** What a contained container reaches besides the internet; see runtime/network/egress/containment.ts. */
 export interface Containment {
   /** IPv4 and IPv6 networks in canonical form, which it reaches like any other container. */
@@ -50,6 +70,20 @@ export interface Containment {
 /** Reports whether the rules may keep a container from the node's LAN, and so from name servers there. */
 export function isKeptFromLan(rules: NetworkRules | undefined): boolean {
   return rules?.isInternetOnly === true || rules?.containment !== undefined;
+}
+
+/** Returns the only domains that the name server resolves for a container; undefined if its rules name no domains. */
+export function resolvableDomains(rules: NetworkRules | undefined): string[] | undefined {
+  const isShutIn = rules?.isInternal && !rules.isInternetOnly;
+  return rules?.egressDomains?.flatMap(({ domain }) => isShutIn ? [] : domain ?? []);
+}
+
+/** Reports whether the networks in a container's rules let it send DNS queries to an IPv4 address or network. */
+export function allowsQueries(rules: NetworkRules | undefined, server: string): boolean {
+  return rules?.egress?.some(({ cidr, protocol, ports }) =>
+    contains(cidr, server) &&
+    (protocol === "any" || protocol === "udp" && (ports === undefined || includesPort(ports, DNS_PORT)))
+  ) ?? true;
 }
 
 /**

@@ -15,13 +15,16 @@ Deno.test("port ranges are merged and intersected", () => {
 });
 
 Deno.test("a container's chains end with a drop and can be parsed from a listing", () => {
-  const chains = containerChains("10.1.0.2", {
-    egress: [
-      { cidr: "0.0.0.0/0", protocol: "udp", ports: [{ from: 53, to: 53 }] },
-      { cidr: "10.0.0.0/8", protocol: "icmp" },
-      { cidr: "10.9.0.0/16", protocol: "any" },
-    ],
-    ingressPorts: [{ from: 80, to: 81 }],
+  const chains = containerChains({
+    address: "10.1.0.2",
+    rules: {
+      egress: [
+        { cidr: "0.0.0.0/0", protocol: "udp", ports: [{ from: 53, to: 53 }] },
+        { cidr: "10.0.0.0/8", protocol: "icmp" },
+        { cidr: "10.9.0.0/16", protocol: "any" },
+      ],
+      ingressPorts: [{ from: 80, to: 81 }],
+    },
   });
   assert.deepEqual(chains.map(({ rules }) => rules), [
     [
@@ -36,8 +39,8 @@ Deno.test("a container's chains end with a drop and can be parsed from a listing
     ],
     ["meta l4proto { tcp, udp } th dport { 80-81 } accept", "counter drop"],
   ]);
-  assert.deepEqual(containerChains("10.1.0.2", undefined), []);
-  assert.deepEqual(containerChains("10.1.0.2", {}), []);
+  assert.deepEqual(containerChains({ address: "10.1.0.2" }), []);
+  assert.deepEqual(containerChains({ address: "10.1.0.2", rules: {} }), []);
   const own = "\tchain egress_10_1_0_2 {\n\t\tudp dport 53 accept\n\t\tcounter drop\n\t}\n\n";
   const shared = "\tchain from_containers {\n\t\tip saddr vmap @egress\n\t}\n";
   const listing =

@@ -1,3 +1,4 @@
+import { isDeepStrictEqual } from "node:util";
 import type { LinkTraffic } from "../contract/link_traffic.ts";
 import type { NetworkRules } from "../contract/network_rules.ts";
 import { allDone, untilAborted } from "../lib/async.ts";
@@ -26,6 +27,7 @@ import {
   type NetworkGarbage,
   TRIAL_ID,
 } from "./contract.ts";
+import { type Answer, withAnswers } from "./egress/opened_addresses.ts";
 import { addressRanges, RecentlyFreedAddresses } from "./freed_addresses.ts";
 import type { HostNetwork } from "./host_network.ts";
 import { CONTAINER_INTERFACE } from "./interface_names.ts";
@@ -40,6 +42,7 @@ import {
   removeEmptyLeases,
   removeLease,
 } from "./records.ts";
+import { containerChains } from "./ruleset.ts";
 import type { SharedState } from "./shared_state.ts";
 import { addressCount } from "./subnet.ts";
 
@@ -203,6 +206,27 @@ export class Attachments implements Network {
   setRules(id: string, rules: NetworkRules | undefined): Promise<void> {
     checkId(id);
     return this.#change(id, () => this.#setRules(id, rules));
+  }
+
+  /**
+   * Opens the addresses in the name server's answers to a container, as far as its domains allow, and closes those
+   * that have expired. Does nothing if the container has no address.
+   */
+  openAddresses(id: string, answers: readonly Answer[]): Promise<void> {
+    checkId(id);
+    return this.#change(id, async () => {
+      const before = await this.#state.records.read(id);
+      const container = before && isolatedContainer(before);
+      if (before === undefined || container === undefined) return;
+      const opened = withAnswers(before.opened ?? [], { answers, nowMs: Date.now() });
+      if (isDeepStrictEqual(opened, before.opened ?? [])) return;
+      const isRenewal = isDeepStrictEqual(
+        containerChains(container),
+        containerChains({ ...container, opened }),
+      );
+      if (isRenewal) await this.#state.records.write({ ...before, opened });
+      else await this.#addContainer({ ...before, opened });
+    });
   }
 
   detach(id: string): Promise<void> {
@@ -389,11 +413,21 @@ export class Attachments implements Network {
   async #setRules(id: string, rules: NetworkRules | undefined): Promise<void> {
     const record = await this.#state.records.read(id);
     if (record?.isLoopbackOnly) return;
-    if (record === undefined || isolatedContainer(record) === undefined) {
+    const link = record && isolatedContainer(record);
+    if (record === undefined || link === undefined) {
       throw cannot(`set network rules of "${id}"`, "not-found", "it has no network");
     }
     if (JSON.stringify(record.rules) === JSON.stringify(rules)) return;
     await this.#addContainer({ ...record, rules });
+    // The next packet of a forgotten connection has to pass the new rules.
+    if (rules?.claimed && !record.rules?.claimed) {
+      await this.#removeFlows(link.address, { keepsInbound: true });
+    }
+  }
+
+  async #removeFlows(address: string, options?: { keepsInbound: boolean }): Promise<void> {
+    const addresses = [address, ...this.#state.links.hasIpv6 ? [ipv6Of(address)] : []];
+    await allDone(addresses.map((each) => this.#flows.remove(each, options)));
   }
 
   /**
@@ -450,8 +484,7 @@ export class Attachments implements Network {
     // address would inherit connections that the firewall had allowed for this one.
     if (link && !isPreparedId(id)) {
       if (!isProbe) this.#resting.add(link.address, performance.now());
-      const addresses = [link.address, ...this.#state.links.hasIpv6 ? [ipv6Of(link.address)] : []];
-      await allDone(addresses.map((address) => this.#flows.remove(address)));
+      await this.#removeFlows(link.address);
     }
     const isFreed = link && await removeLease(this.#leaseDir, { id: cniId, address: link.address });
     if (!isFreed) await call({ verb: "DEL", prevResult: result });

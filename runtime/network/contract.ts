@@ -77,8 +77,8 @@ export interface Network {
    */
   pause(): Disposable;
   /**
-   * Replaces a container's network rules immediately. Open connections are kept. Throws `not-found` if the
-   * container has no network.
+   * Replaces a container's network rules immediately. Open connections are kept, except that the first rules of a
+   * claim apply to the container's open connections too. Throws `not-found` if the container has no network.
    */
   setRules(id: string, rules: NetworkRules | undefined): Promise<void>;
   /**

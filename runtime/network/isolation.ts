@@ -119,7 +119,7 @@ export class Isolation {
     if (listing === undefined) return false;
     const { rules, sources, access, connections, chains, jumps } = parseListing(listing);
     const expected = containers.flatMap(({ address, rules }) =>
-      containerChains(address, rules).map(({ name }) => ({ name, address }))
+      containerChains({ address, rules }).map(({ name }) => ({ name, address }))
     );
     const both = (address: string) => [address, ipv6Of(address)];
     return rules === this.#rules && isSameAccess(access, this.#access) &&
@@ -139,7 +139,7 @@ export class Isolation {
   async add(container: IsolatedContainer, signal?: AbortSignal): Promise<void> {
     this.#containers.set(container.address, container);
     const hadRules = this.#mayHaveRules(container.address);
-    const chains = containerChains(container.address, container.rules);
+    const chains = containerChains(container);
     const names = chains.map(({ name }) => name);
     // Record the container's nft chains before the change, because they may exist even if the change fails,
     // and must be removed later.

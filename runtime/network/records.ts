@@ -3,6 +3,7 @@ import { JsonFile } from "../lib/json_file.ts";
 import { IdRanges } from "../userns/id_ranges.ts";
 import { type CniResult, type VethLink, vethLink } from "./cni.ts";
 import type { NetworkRules } from "../contract/network_rules.ts";
+import type { OpenedAddress } from "./egress/opened_addresses.ts";
 import type { IsolatedContainer } from "./ruleset.ts";
 
 /**
@@ -23,6 +24,7 @@ export interface NetworkRecord {
   complete: boolean;
   /** Network rules that restrict the container's connections. If absent, there are no restrictions. */
   rules?: NetworkRules;
+  opened?: readonly OpenedAddress[];
   /** Whether the namespace has only its loopback interface. */
   isLoopbackOnly?: boolean;
   /** Maximum number of open connections. If absent, there is no limit. */
@@ -168,13 +170,14 @@ export function completeLink(record: NetworkRecord | undefined): VethLink | unde
 
 /** Returns a container's entry of the nft table; undefined if the record has no address. */
 export function isolatedContainer(
-  { result, rules, connectionsLimit }: Pick<NetworkRecord, "result" | "rules" | "connectionsLimit">,
+  { result, rules, opened, connectionsLimit }: Partial<NetworkRecord>,
 ): IsolatedContainer | undefined {
   const link = result === undefined ? undefined : vethLink(result);
   if (link === undefined) return undefined;
   return {
     ...link,
     ...(rules !== undefined && { rules }),
+    ...(opened !== undefined && { opened }),
     ...(connectionsLimit !== undefined && { connectionsLimit }),
   };
 }

@@ -8,10 +8,11 @@ import {
   parseConnectionElements,
 } from "./connection_limits.ts";
 import { DOCKER_RESOLVER } from "./docker_resolver.ts";
-import { clusterNetworkSets, networkOf } from "./egress/cluster_networks.ts";
+import { clusterNetworkSets, networkOf, setElements } from "./egress/cluster_networks.ts";
 import { containmentChains, containmentRules } from "./egress/containment.ts";
 import { internetOnlyChain } from "./egress/internet_only.ts";
 import { nameServerChains } from "./egress/name_server.ts";
+import { addressesOf, type Answer, domainChains } from "./egress/opened_addresses.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { ipv6Of, isNat64, NAT64_NETWORK, nat64Of } from "./ipv6/addresses.ts";
 import { ipv6Chains, NEIGHBOR_DISCOVERY } from "./ipv6/isolation.ts";
@@ -20,6 +21,7 @@ import { METADATA_NETWORKS, SNAT_ADDRESS } from "../access/private_address.ts";
 import { PROBE_MARK } from "./resets.ts";
 import { type Routed, routingChain } from "./routing.ts";
 import {
+  type ClaimRules,
   type EgressRule,
   formatPorts,
   type NetworkRules,
@@ -33,7 +35,12 @@ import { PROXY_USER } from "../lib/processes.ts";
 export interface IsolatedContainer extends VethLink, LimitedContainer {
   /** Network rules that restrict the container's connections. If absent, there are no restrictions. */
   rules?: NetworkRules;
+  /** The addresses that the domains in `rules` have opened. */
+  opened?: readonly Answer[];
 }
+
+/** The part of a container's entry that determines its chains. */
+type RuledContainer = Pick<IsolatedContainer, "address" | "rules" | "opened">;
 
 /** The ports and networks that all containers of this node may or may not reach. */
 export interface HostAccess {
@@ -158,7 +165,7 @@ ${
     toDns,
     toWorkloads: [`ip daddr ${own}`, `ip daddr ${virtualNetwork}`],
   })
-}${containmentChains(subnet.gateway, toMembers)}  chain by_policy {
+}${containmentChains(subnet.gateway, toMembers)}${domainChains(toDns)}  chain by_policy {
     ip saddr vmap @egress
     ip6 saddr vmap @egress6
     accept
@@ -493,7 +500,7 @@ export interface ContainerChain {
 }
 
 /** Returns the nft chains for a container's network rules; none if there are no restrictions. */
-export function containerChains(address: string, rules: NetworkRules | undefined): ContainerChain[] {
+export function containerChains({ address, rules, opened = [] }: RuledContainer): ContainerChain[] {
   const chains: ContainerChain[] = [];
   const add = (map: ContainerChain["map"], accepted: string[]) => {
     chains.push({ map, name: chainName(map, address), rules: [...accepted, "counter drop"] });
@@ -501,8 +508,10 @@ export function containerChains(address: string, rules: NetworkRules | undefined
   const jumps = egressJumps(rules ?? {});
   if (rules !== undefined && (rules.egress !== undefined || jumps.length > 0)) {
     add("egress", [
+      ...rules.claimed === undefined ? [] : claimTexts(rules.claimed),
       ...jumps,
       ...rules.egress === undefined ? ["accept"] : egressTexts(rules.egress, rules.egressIpv6 ?? []),
+      ...rules.egressDomains === undefined ? [] : domainTexts(rules.egressDomains, opened),
     ]);
   }
   if (rules?.ingressPorts !== undefined) {
@@ -523,8 +532,8 @@ function egressJumps({ isInternetOnly, isInternal, containment }: NetworkRules):
 }
 
 /** Returns the definitions of the chains of all containers, as a part of the nft table. */
-function chainBlocks(containers: readonly { address: string; rules?: NetworkRules }[]): string {
-  return containers.flatMap(({ address, rules }) => containerChains(address, rules)).map(({ name, rules }) =>
+function chainBlocks(containers: readonly RuledContainer[]): string {
+  return containers.flatMap(containerChains).map(({ name, rules }) =>
     `  chain ${name} {\n${rules.map((rule) => `    ${rule}\n`).join("")}  }\n`
   ).join("");
 }
@@ -532,11 +541,11 @@ function chainBlocks(containers: readonly { address: string; rules?: NetworkRule
 /** Returns the elements of the verdict map `map`, which assign each container's address to its chain. */
 function mapElements(
   map: ContainerChain["map"],
-  containers: readonly { address: string; rules?: NetworkRules }[],
+  containers: readonly RuledContainer[],
   { addressOf }: Family,
 ): string[] {
   return containers.flatMap(({ address, rules }) =>
-    containerChains(address, rules).filter((chain) => chain.map === map).map(({ name }) =>
+    containerChains({ address, rules }).filter((chain) => chain.map === map).map(({ name }) =>
       `${addressOf(address)} : goto ${name}`
     )
   );
@@ -558,8 +567,8 @@ function removeChains(table: string, address: string): string[] {
 }
 
 /** Returns nft commands that create the chains of a container, which must have none yet. */
-function addChains(table: string, container: { address: string; rules?: NetworkRules }): string[] {
-  return containerChains(container.address, container.rules).flatMap(({ map, name, rules }) => [
+function addChains(table: string, container: RuledContainer): string[] {
+  return containerChains(container).flatMap(({ map, name, rules }) => [
     `add chain ${table} ${name}`,
     ...rules.map((rule) => `add rule ${table} ${name} ${rule}`),
     ...jumpElements(table, { map, address: container.address }).map((element) => `add ${element}`),
@@ -619,6 +628,27 @@ function egressTexts(ipv4: readonly EgressRule[], ipv6: readonly EgressRule[]): 
     ...ipv4.map((rule) => egressText({ ...rule, cidr: nat64Of(rule.cidr) })),
     ...ipv6.length === 0 ? [] : [`ip6 daddr ${NAT64_NETWORK} goto rejected`, ...ipv6.map(egressText)],
     "meta nfproto ipv6 goto rejected",
+  ];
+}
+
+/** Returns the nft rules that accept the opened addresses of domains, and reject everything else. */
+function domainTexts(rules: readonly EgressRule[], opened: readonly Answer[]): string[] {
+  const accepted = rules.flatMap((rule) => {
+    const addresses = addressesOf(rule, opened);
+    return addresses.length === 0 ? [] : `ip daddr { ${addresses.join(", ")} } ${egressText(rule)}`;
+  });
+  return ["jump by_domain", ...accepted, "goto rejected"];
+}
+
+/** Returns the nft rules that reject what a claim closes in any case. */
+function claimTexts({ denial }: ClaimRules): string[] {
+  const [networks, exceptions] = [denial?.networks, denial?.exceptions].map((cidrs = []) =>
+    clusterNetworkSets(setElements(cidrs)).ipv4.join(", ")
+  );
+  const unlessExcepted = exceptions && `ip daddr != { ${exceptions} } `;
+  return [
+    "meta nfproto ipv6 goto rejected",
+    ...networks === "" ? [] : [`ip daddr { ${networks} } ${unlessExcepted}jump denied`],
   ];
 }
 

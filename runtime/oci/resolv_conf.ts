@@ -1,9 +1,8 @@
 import { isIP, isIPv4 } from "node:net";
 import { HOST_GATEWAY, type NetworkMode } from "../engine.ts";
-import { contains } from "../lib/cidr.ts";
 import { readIfExists } from "../lib/files.ts";
 import { isPrivateAddress } from "../access/private_address.ts";
-import { includesPort, isKeptFromLan, type NetworkRules } from "../contract/network_rules.ts";
+import { allowsQueries, isKeptFromLan, type NetworkRules } from "../contract/network_rules.ts";
 
 /** Maximum number of characters that are read from the host's resolv.conf. */
 const MAX_LENGTH = 64 << 10;
@@ -16,7 +15,6 @@ const UPSTREAM_RESOLV_CONF = "/run/systemd/resolve/resolv.conf";
 const MAX_NAMESERVERS = 3;
 /** Search domain for the names of workloads, which the node's name server resolves. */
 const WORKLOAD_DOMAIN = "internal";
-const DNS_PORT = 53;
 
 /** How the host resolves names. */
 export interface HostResolvers {
@@ -115,6 +113,8 @@ function containerServers(
   host: HostResolvers,
   { dns = [], gateway, networkRules }: ResolvConfOptions & { gateway: string },
 ): readonly string[] {
+  // Only the answers of the agent's name server open the addresses of domains.
+  if (networkRules?.egressDomains !== undefined) return [gateway];
   if (dns.length > 0) return dns.includes(HOST_GATEWAY) ? [gateway] : dns;
   const [own, upstream] = [host.own, host.upstream].map((text) =>
     parseResolvConf(text).servers.filter((server) => isUsable(server) && !host.addresses.includes(server))
@@ -125,14 +125,6 @@ function containerServers(
   // of a VPN do not exist.
   if (allowsQueries(networkRules, gateway)) return [gateway, ...own];
   return [own, upstream].find((servers) => servers.length > 0) ?? [gateway];
-}
-
-/** Reports whether a container's rules let it send DNS queries to an IPv4 address. */
-function allowsQueries(rules: NetworkRules | undefined, server: string): boolean {
-  return rules?.egress?.some(({ cidr, protocol, ports }) =>
-    contains(cidr, server) &&
-    (protocol === "any" || protocol === "udp" && (ports === undefined || includesPort(ports, DNS_PORT)))
-  ) ?? true;
 }
 
 /**

@@ -294,7 +294,10 @@ export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
       setPrivateNetworks: done,
       guardConnections: () => new AsyncDisposableStack(),
     },
-    attachments: { attachProbe: () => Promise.reject(new Error("its containers have no network")) },
+    attachments: {
+      attachProbe: () => Promise.reject(new Error("its containers have no network")),
+      openAddresses: done,
+    },
     sleepGates: new FakeSleepGates(),
     ballast: {
       isFull: () => Promise.resolve(false),

@@ -2,7 +2,8 @@
  * Private networks: how workloads find each other by name, on any node. private_networks.ts watches the
  * cluster, and builds a new snapshot (directory.ts) for each change. From the snapshot, the kernel gets rules
  * and the name server (`agent/proxy/names/`) gets the network members. node_resolvers.ts tells the name
- * server how the node resolves external names.
+ * server how the node resolves external names. domain_lookups.ts resolves them for workloads whose egress is
+ * restricted to domains.
  */
 
 import type { AgentConfig } from "../../config.ts";

@@ -1,6 +1,7 @@
 import { statSync } from "node:fs";
 import { isIP } from "node:net";
 import ipaddr from "ipaddr.js";
+import { readIfExists } from "../../../runtime/lib/files.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import { repeat } from "../../../runtime/lib/repeat.ts";
 import { parseResolvConf } from "../../../runtime/oci/resolv_conf.ts";
@@ -46,6 +47,11 @@ export function followResolvers(
   };
   const onError = onFailure(log).debug("cannot read the node's name servers");
   return repeat(send, { everyMs: POLL_MS, startsNow: true, onError });
+}
+
+/** Returns the name servers that resolve external names for workloads: `dns` if it has any, or else the node's. */
+export async function upstreamServers(dns: readonly string[] = []): Promise<readonly string[]> {
+  return dns.length > 0 ? dns : nameServers(await readIfExists("/etc/resolv.conf") ?? "");
 }
 
 /** Returns the IP addresses of the name servers in a `resolv.conf`; `127.0.0.1` if it lists none, as C libraries do. */

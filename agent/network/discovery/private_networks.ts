@@ -1,4 +1,5 @@
 import { isDeepStrictEqual } from "node:util";
+import { resolvableDomains } from "../../../runtime/contract/network_rules.ts";
 import type { Changes } from "../../../runtime/lib/changes.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { HostNetwork } from "../../../runtime/network/host_network.ts";
@@ -154,6 +155,11 @@ export class PrivateNetworks implements AsyncDisposable {
     });
   }
 
+  /** Like {@linkcode workloadsChanged}, but resolves only once the name server has the list. Throws if it has not. */
+  sendClients(): Promise<void> {
+    return this.#options.proxy.setNames(this.#changedClients() ?? { clients: this.#clients });
+  }
+
   /**
    * Makes the name server answer every query from a connectivity probe with the probe's virtual address,
    * until the result is disposed.
@@ -179,7 +185,9 @@ export class PrivateNetworks implements AsyncDisposable {
       // The name server would query a contained workload's own servers as the node, which reaches more.
       const dns = containment === undefined ? spec.dns : [];
       const isInternetOnly = containment?.openRanges.length === 0 || spec.isInternetOnly;
-      return { id, address, hasNetworks: spec.networks.length > 0, dns, isInternal, isInternetOnly };
+      const client = { id, address, hasNetworks: spec.networks.length > 0, dns, isInternal, isInternetOnly };
+      const domains = resolvableDomains(container?.networkRules);
+      return domains === undefined ? client : { ...client, domains };
     });
     if (isDeepStrictEqual(clients, this.#clients)) return undefined;
     this.#clients = clients;

@@ -1,4 +1,5 @@
 import { isIPv4 } from "node:net";
+import { allowsName } from "../../../runtime/lib/domains.ts";
 import { Changes } from "../../../runtime/lib/changes.ts";
 import type { Resolution } from "../dns/dns_server.ts";
 import { type NameRecords, reversedAddress } from "../dns/message.ts";
@@ -6,7 +7,7 @@ import { isLocalName } from "../dns/public_names.ts";
 import { isWithin } from "../io/deadlines.ts";
 import { trustedProxies as inNetworks } from "../routing/forwarded.ts";
 import { MemberNames } from "./member_names.ts";
-import type { NameClient, NameTable } from "./table.ts";
+import type { LookUp, NameClient, NameTable } from "./table.ts";
 
 /**
  * How long a query waits if it comes from a container that has just started and is not yet in the name table,
@@ -33,6 +34,9 @@ export class NameResolver {
   #hosts = new Map<string, readonly string[]>();
   #probes: NameTable["probes"] = [];
   readonly #changes = new Changes();
+
+  /** `lookUp` returns undefined while no agent answers. */
+  constructor(private readonly lookUp?: (...query: Parameters<LookUp>) => ReturnType<LookUp> | undefined) {}
 
   /** Replaces the given parts of the DNS name table, and wakes the queries that are waiting for a change. */
   set({ clients, directory, idle, isUpdating, subnets, servers, hosts, probes }: Partial<NameTable>): void {
@@ -70,16 +74,27 @@ export class NameResolver {
     }
   }
 
-  #answer(container: string, name: string): Resolution {
+  #answer(container: string, name: string): Resolution | Promise<Resolution> {
     const probe = this.#probeAt(container);
     const client = this.#clients.get(container);
     if (probe !== undefined) return { type: "A", data: [probe.virtualAddress] };
     if (client === undefined) return undefined;
     const found = this.#find(container, name);
-    if (found !== undefined || !client.isInternetOnly) return found ?? this.#outside(client, name);
+    if (found !== undefined) return found;
+    if (client.domains) {
+      return allowsName(client.domains, name) ? this.#opened(container, name) : { type: "unknown" };
+    }
+    if (!client.isInternetOnly) return this.#outside(client, name);
     return isLocalName(name)
       ? { type: "unknown" }
       : { type: "forward", servers: this.#servers, isPublicOnly: true };
+  }
+
+  /** Has the agent resolve a name. The client's own query is never forwarded, so it carries nothing else outside. */
+  async #opened(container: string, name: string): Promise<Resolution> {
+    const data = await this.lookUp?.(container, name);
+    if (data === undefined) throw new Error("no agent opens the addresses of domains");
+    return data.length > 0 ? { type: "A", data } : { type: "unknown" };
   }
 
   /** Resolves a name that does not exist in the client's private networks. */

@@ -45,7 +45,15 @@ export interface NameClient {
   isInternal?: boolean;
   /** Whether the container can resolve only public names, besides those in its private networks. */
   isInternetOnly?: boolean;
+  /** If set, the only domains that resolve besides the private networks. The agent looks their names up. */
+  domains?: readonly string[];
 }
+
+/**
+ * Returns the IPv4 addresses of a name, once the firewall has opened them to the container with the address `client`.
+ * Throws if the lookup fails.
+ */
+export type LookUp = (client: string, name: string) => Promise<readonly string[]>;
 
 /** A snapshot of the private networks of a node's containers. The object is plain JSON. */
 export interface DirectoryState {

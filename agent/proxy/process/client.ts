@@ -37,6 +37,7 @@ export interface ProxyClientOptions
  * nothing to serve.
  */
 export class ProxyClient implements Proxy {
+  lookUp: Proxy["lookUp"];
   readonly #keeper: ProxyKeeper;
   readonly #state = emptyState();
   /** Callbacks for requests to sleeping workloads, by address. */
@@ -65,6 +66,8 @@ export class ProxyClient implements Proxy {
         access: (lines) => options.onAccess?.(lines),
         stale: (route) => options.onStale?.(route),
         wanted: (address) => this.#onRequest.get(address)?.(),
+        lookUp: (client, name) =>
+          this.lookUp?.(client, name) ?? Promise.reject(new Error("the agent is starting")),
         ports: (ports) => void (this.#ports = ports),
       },
     });
@@ -205,6 +208,8 @@ export class ProxyClient implements Proxy {
   readonly setNames: Proxy["setNames"] = async (change) => {
     Object.assign(this.#state.names, change);
     if (!this.#isFrozen) await this.#ask("setNames", change);
+    // A claim may restrict a client until the agent's last moment.
+    else if (change.clients) await this.#ask("setNames", { clients: change.clients });
     if (change.clients?.length) await this.#keeper.ready;
   };
 

@@ -110,6 +110,10 @@ export class ProxyHost {
       },
       log,
     });
+    this.#proxy.lookUp = async (client, name) => {
+      if (this.#link?.isCongested !== false) throw new Error("the agent does not respond");
+      return await this.#link.call("lookUp", client, name) as string[];
+    };
     const onWanted = (address: string) => this.#link?.notify("wanted", address);
     this.#calls = new ProxyCalls(this.#proxy, { onWanted, log });
   }

@@ -1,6 +1,6 @@
 import type { KeyPair } from "../../../runtime/deno/listeners.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import type { NameTable } from "../names/table.ts";
+import type { LookUp, NameTable } from "../names/table.ts";
 import type { AccessLogOptions } from "../telemetry/access_log.ts";
 import type { ListenOptions, Proxy, ProxyOptions, RouteGroup, StaleRoute } from "../types.ts";
 
@@ -70,7 +70,7 @@ export function emptyState(): ProxyState {
 }
 
 /**
- * The notifications that the proxy process sends to the agent. The calls in the other direction are the
+ * The notifications and calls that the proxy process sends to the agent. The calls in the other direction are the
  * methods of `ProxyCalls`.
  */
 export interface AgentCalls {
@@ -82,4 +82,5 @@ export interface AgentCalls {
   wanted(address: string): void;
   /** Reports all host ports that are open for HTTP. */
   ports(ports: readonly number[]): void;
+  lookUp: LookUp;
 }

@@ -35,6 +35,7 @@ export function checkedCalls(agent: AgentCalls): (method: string, args: unknown[
       if (mayReport()) agent.stale({ ...route, reason });
     },
     wanted: (address) => agent.wanted(like("", address)),
+    lookUp: (client, name) => agent.lookUp(like("", client), like("", name)),
     ports: (ports) => agent.ports(parsePorts(ports)),
   };
   const names = Object.keys(calls) as (keyof AgentCalls)[];

@@ -11,7 +11,14 @@ import { pipe } from "./test_pipe.ts";
 
 /** Returns the link of an agent that ignores all valid calls. */
 function agentLink(conn: Pick<Deno.Conn, "read" | "write" | "close">) {
-  const agent = { log() {}, access() {}, stale() {}, wanted() {}, ports() {} };
+  const agent = {
+    log() {},
+    access() {},
+    stale() {},
+    wanted() {},
+    ports() {},
+    lookUp: () => Promise.resolve([]),
+  };
   const transport = new SocketTransport(conn, { isTrusted: false });
   return new Link<{ ping(): void; set(...args: unknown[]): void }>(transport, checkedCalls(agent));
 }

@@ -1,10 +1,10 @@
-import { isDomain } from "../../../runtime/contract/domains.ts";
+import { isDomain } from "../../../runtime/lib/domains.ts";
+import { ALL_IPV4 } from "../../../runtime/contract/network_rules.ts";
 import { invalid } from "../../spec/invalid.ts";
 import { canonicalCidr } from "../../trust/policy/networks.ts";
 
 /** Maximum number of entries in each of a claim's two lists. */
 export const MAX_EGRESS_ENTRIES = 64;
-const ALL_IPV4 = "0.0.0.0/0";
 
 /** What a claim may reach, within its pool's network. `allow` has the exceptions to `deny`. */
 export interface EgressLists {

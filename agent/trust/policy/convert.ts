@@ -1,6 +1,8 @@
 import { createPublicKey } from "node:crypto";
 import canonicalize from "canonicalize";
+import { isDomain } from "../../../runtime/lib/domains.ts";
 import {
+  ALL_IPV4,
   type EgressRule,
   mergePorts,
   type NetworkRules,
@@ -52,7 +54,7 @@ export function policyNotes(file: PolicyFile): string[] {
     notes.push("network is not enforced: the policy is permissive");
   }
   const { egress } = file.network ?? {};
-  if (egress !== undefined && egress.length > 0 && !egress.some(allowsDns)) {
+  if (egress !== undefined && egress.length > 0 && !egress.some((rule) => rule.domain || allowsDns(rule))) {
     notes.push("network.egress has no entry for DNS (port 53): names will not resolve");
   }
   return notes;
@@ -67,7 +69,7 @@ const ZERO_IS_NONE = [
 ] as const;
 
 /** Reports whether an egress rule may allow queries to the node's name server, which has only IPv4. */
-function allowsDns({ cidr, protocol, ports }: NonNullable<NetworkFile["egress"]>[number]): boolean {
+function allowsDns({ cidr, protocol, ports }: EgressFile): boolean {
   if (protocol === "icmp" || protocol === "tcp" || cidr?.includes(":")) return false;
   return ports === undefined || ports.some((port) => {
     const [from, to = from] = String(port).split("-").map(Number);
@@ -195,28 +197,49 @@ function convertNetwork(file: NetworkFile, report: Report): NetworkRules {
   );
   const { ingress_ports: ports } = file;
   const egressIpv6 = egress?.filter(({ cidr }) => cidr.includes(":"));
+  const egressDomains = egress?.filter(({ domain }) => domain !== undefined);
+  for (const [index, rule] of file.egress?.entries() ?? []) {
+    const isAnywhere = rule.domain === undefined && (rule.cidr ?? ALL_IPV4) === ALL_IPV4;
+    if (!egressDomains?.length || !isAnywhere || !allowsDns(rule)) continue;
+    report(
+      `/network/egress/${index}`,
+      "opens every name server, which defeats the domains; they need no entry for DNS",
+    );
+  }
   return defined({
-    egress: egress?.filter(({ cidr }) => !cidr.includes(":")),
+    egress: egress?.filter(({ cidr, domain }) => !cidr.includes(":") && domain === undefined),
+    egressDomains: egressDomains?.length ? egressDomains : undefined,
     egressIpv6: egressIpv6?.length ? egressIpv6 : undefined,
     ingressPorts: ports === undefined ? undefined : convertPorts(ports, "/network/ingress_ports", report),
   });
 }
 
-function convertEgress(
-  rule: NonNullable<NetworkFile["egress"]>[number],
-  pointer: string,
-  report: Report,
-): EgressRule[] {
-  const cidrs = rule.cidr === undefined
-    ? ["0.0.0.0/0", "::/0"]
-    : convertCidr(rule.cidr, `${pointer}/cidr`, report);
-  if (rule.ports === undefined) return cidrs.map((cidr) => ({ cidr, protocol: rule.protocol ?? "any" }));
+function convertEgress(rule: EgressFile, pointer: string, report: Report): EgressRule[] {
+  const targets = convertTargets(rule, pointer, report);
+  if (rule.ports === undefined) return targets.map((to) => ({ ...to, protocol: rule.protocol ?? "any" }));
   if (rule.protocol === "icmp") report(`${pointer}/ports`, "icmp has no ports");
   const ports = convertPorts(rule.ports, `${pointer}/ports`, report);
   const protocols = rule.protocol === undefined || rule.protocol === "any"
     ? ["tcp", "udp"] as const
     : [rule.protocol];
-  return cidrs.flatMap((cidr) => protocols.map((protocol) => ({ cidr, protocol, ports })));
+  return targets.flatMap((to) => protocols.map((protocol) => ({ ...to, protocol, ports })));
+}
+
+function convertTargets(
+  rule: EgressFile,
+  pointer: string,
+  report: Report,
+): Pick<EgressRule, "cidr" | "domain">[] {
+  const domain = rule.domain?.toLowerCase();
+  if (domain === undefined) {
+    const cidrs = rule.cidr === undefined
+      ? [ALL_IPV4, "::/0"]
+      : convertCidr(rule.cidr, `${pointer}/cidr`, report);
+    return cidrs.map((cidr) => ({ cidr }));
+  }
+  if (rule.cidr !== undefined) report(pointer, "has both cidr and domain; write two entries");
+  if (!isDomain(domain)) report(`${pointer}/domain`, "must be a domain such as example.com or *.example.com");
+  return [{ cidr: ALL_IPV4, domain }];
 }
 
 /**
@@ -347,9 +370,11 @@ export interface PermissionsFile {
 
 /** Section `network` of a policy file. */
 export interface NetworkFile {
-  egress?: { cidr?: string; protocol?: "tcp" | "udp" | "icmp" | "any"; ports?: PortFile[] }[];
+  egress?: EgressFile[];
   ingress_ports?: PortFile[];
 }
+
+type EgressFile = Partial<Pick<EgressRule, "cidr" | "domain" | "protocol">> & { ports?: PortFile[] };
 
 /** A port, or a range such as `8000-8100`. */
 export type PortFile = number | string;

@@ -3,7 +3,7 @@ import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { cannot, reasonOf, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { SignatureRule } from "../../../runtime/image/mod.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import type { NetworkRules } from "../../../runtime/contract/network_rules.ts";
+import type { ClaimRules, NetworkRules } from "../../../runtime/contract/network_rules.ts";
 import {
   CAPACITY_RULE,
   checkRequest,
@@ -23,7 +23,7 @@ import { deniesRawSockets } from "./permission.ts";
 import type { Policy } from "./policy.ts";
 import { requiredSignatures } from "./signatures.ts";
 import type { PolicyStore } from "./store.ts";
-import { tighten } from "./tighten.ts";
+import { tighten, tightenNetwork } from "./tighten.ts";
 
 export interface PolicyGateOptions {
   store: Pick<PolicyStore, "current" | "named" | "parse">;
@@ -114,9 +114,13 @@ export class PolicyGate {
     return policy === undefined ? [] : requiredSignatures(policy, image, this.#options);
   }
 
-  /** Returns the network rules that apply to a request; `own` is the request's policy. Does not evaluate any other rules. */
-  networkRules(own: Policy | undefined): NetworkRules | undefined {
-    return networkRulesOf(this.effective(own));
+  /**
+   * Returns the network rules that apply to a request; `own` is the request's policy. The rules of a sandbox's claim
+   * tighten them. Does not evaluate any other rules.
+   */
+  networkRules(own: Policy | undefined, claimed?: ClaimRules): NetworkRules | undefined {
+    const rules = networkRulesOf(this.effective(own));
+    return claimed === undefined ? rules : { ...tightenNetwork(rules ?? {}, claimed), claimed };
   }
 
   /**

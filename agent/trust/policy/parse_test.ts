@@ -128,6 +128,21 @@ const bad: [string, string, RegExp][] = [
     '{"name":"a",\n"mode":"enforce",\n}',
     /line 3: it is not valid JSON: unexpected token/,
   ],
+  [
+    "a URL as a domain",
+    lines('  "network": {"egress": [{"domain": "https://a.test"}]}'),
+    /egress\[0\]\.domain: must be a domain/,
+  ],
+  [
+    "a domain with a network",
+    lines('  "network": {"egress": [{"domain": "a.test", "cidr": "10.0.0.0/8"}]}'),
+    /has both cidr and domain/,
+  ],
+  [
+    "a domain beside all name servers",
+    lines('  "network": {"egress": [{"domain": "a.test"}, {"ports": [53]}]}'),
+    /egress\[1\]: opens every name server/,
+  ],
   ["no end", '{"name":"a"', /line 1: it is not valid JSON: unexpected end/],
   ["nothing", "", /not valid JSON/],
   ["a comment", "// hi\n{}", /line 1: it is not valid JSON/],
@@ -237,4 +252,5 @@ Deno.test("probably unintended rules produce warnings", () => {
   assert.match(notes({ network: { egress: [{ ports: [443] }] } })[0], /no entry for DNS/);
   assert.deepEqual(notes({ network: { egress: [{ ports: ["50-60"] }] } }), []);
   assert.deepEqual(notes({ network: { egress: [] } }), []);
+  assert.deepEqual(notes({ network: { egress: [{ domain: "a.test", ports: [443] }] } }), []);
 });

@@ -1,4 +1,9 @@
-import { type EgressRule, formatPorts, type NetworkRules } from "../../../runtime/contract/network_rules.ts";
+import {
+  ALL_IPV4,
+  type EgressRule,
+  formatPorts,
+  type NetworkRules,
+} from "../../../runtime/contract/network_rules.ts";
 import { LIMITS, selectorText } from "./node_rules.ts";
 import { layersOf } from "./evaluate.ts";
 import type { NodeRules, Policy } from "./policy.ts";
@@ -35,16 +40,17 @@ function textsOf(rules: NodeRules): string[] {
 }
 
 /** Formats an egress rule: `tcp 10.0.0.0/8 443, 8000-8100`. */
-function egressText({ cidr, protocol, ports }: EgressRule): string {
-  return `${protocol} ${cidr}${ports === undefined ? "" : ` ${formatPorts(ports)}`}`;
+function egressText({ cidr, domain, protocol, ports }: EgressRule): string {
+  const to = domain !== undefined && cidr !== ALL_IPV4 ? `${domain} in ${cidr}` : domain ?? cidr;
+  return `${protocol} ${to}${ports === undefined ? "" : ` ${formatPorts(ports)}`}`;
 }
 
 /**
  * Formats the egress rules of both IP versions. Two rules that differ only in `0.0.0.0/0` and `::/0` are
  * merged into one rule to `anywhere`.
  */
-function egressTexts({ egress = [], egressIpv6 = [] }: NetworkRules): string[] {
-  const texts = [...egress, ...egressIpv6].map(egressText);
+function egressTexts({ egress = [], egressIpv6 = [], egressDomains = [] }: NetworkRules): string[] {
+  const texts = [...egress, ...egressIpv6, ...egressDomains].map(egressText);
   return texts.flatMap((text) => {
     const [ipv4, ipv6, both] = [" 0.0.0.0/0", " ::/0", " anywhere"].map((to) =>
       text.replace(/ (0\.0\.0\.0|::)\/0/, to)

@@ -1,6 +1,9 @@
 import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
+import { coversDomain } from "../../../runtime/lib/domains.ts";
 import {
+  ALL_IPV4,
+  allowsQueries,
   type EgressRule,
   intersectPorts,
   MAX_NETWORK_RULES,
@@ -55,10 +58,12 @@ export function tightenNetwork(
   const egressIpv6 = a.egress === undefined || b.egress === undefined
     ? a.egressIpv6 ?? b.egressIpv6
     : intersectEgress(a.egressIpv6 ?? [], b.egressIpv6 ?? []);
+  const egressDomains = intersectDomains(a, b);
   const ingressPorts = combine(a.ingressPorts, b.ingressPorts, intersectPorts);
   return {
     ...(egress !== undefined && { egress }),
     ...(egressIpv6?.length && { egressIpv6 }),
+    ...(egressDomains !== undefined && { egressDomains }),
     ...(ingressPorts !== undefined && { ingressPorts }),
   };
 }
@@ -143,6 +148,18 @@ function tightenPermissions(a: Permissions, b: Permissions): Permissions {
   };
 }
 
+/**
+ * Returns the rules with domains that both sides permit. A query for a name leaves the node, so a side with domains
+ * must cover the name, and a side without domains must allow queries.
+ */
+function intersectDomains(a: NetworkRules, b: NetworkRules): readonly EgressRule[] | undefined {
+  if (a.egressDomains === undefined && b.egressDomains === undefined) return undefined;
+  const [ours, theirs] = [a, b].map((side) =>
+    side.egressDomains ?? (allowsQueries(side, ALL_IPV4) ? side.egress : [])
+  );
+  return combine(ours, theirs, intersectEgress);
+}
+
 function intersectEgress(a: readonly EgressRule[], b: readonly EgressRule[]): EgressRule[] {
   const rules = new Map<string, EgressRule>();
   for (const x of a) {
@@ -165,7 +182,15 @@ function intersectRule(a: EgressRule, b: EgressRule): EgressRule | undefined {
   const protocol = a.protocol === "any" ? b.protocol : a.protocol;
   const ports = combine(a.ports, b.ports, intersectPorts);
   if (ports?.length === 0) return undefined;
-  return { cidr, protocol, ...(ports !== undefined && { ports }) };
+  const domain = combine(a.domain, b.domain, intersectDomain);
+  if (domain === "") return undefined;
+  return { cidr, protocol, ...defined({ ports, domain }) };
+}
+
+/** Returns the narrower of two domains, or "" if they have no name in common. */
+function intersectDomain(a: string, b: string): string {
+  if (coversDomain(a, b)) return b;
+  return coversDomain(b, a) ? a : "";
 }
 
 /** Combines the values of two policies. If only one policy has a value, that value applies. */

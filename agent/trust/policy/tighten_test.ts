@@ -1,6 +1,12 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../gossip/random.ts";
-import { includesPort, MAX_NETWORK_RULES } from "../../../runtime/contract/network_rules.ts";
+import { allowsName } from "../../../runtime/lib/domains.ts";
+import {
+  allowsQueries,
+  includesPort,
+  MAX_NETWORK_RULES,
+  resolvableDomains,
+} from "../../../runtime/contract/network_rules.ts";
 import { evaluate } from "./evaluate.ts";
 import type { Candidate } from "./candidates.ts";
 import type { Policy } from "./policy.ts";
@@ -113,6 +119,60 @@ Deno.test("egress rules cover IPv6 without a network, or with one of IPv6", () =
     tightenNetwork({ ingressPorts: [] }, parse({ network: { egress: [{}] } }).network)?.egressIpv6?.length,
     1,
   );
+});
+
+Deno.test("a domain is combined with other domains and with networks", () => {
+  const texts = (...lists: NonNullable<NonNullable<PolicyFile["network"]>["egress"]>[]) =>
+    networkTexts(lists.map((egress) => parse({ network: { egress } }).network).reduce(tightenNetwork)).egress;
+  const web = { protocol: "tcp" as const, ports: [443] };
+  assert.deepEqual(texts([{ domain: "*.A.test", ...web }], [{ domain: "b.a.test" }]), ["tcp b.a.test 443"]);
+  assert.deepEqual(texts([{ domain: "*.a.test" }], [{ domain: "a.test" }]), []);
+  assert.deepEqual(texts([{ domain: "a.test", ...web }], [{ cidr: "192.0.2.0/24" }, { ports: [53] }]), [
+    "tcp a.test in 192.0.2.0/24 443",
+  ]);
+  assert.deepEqual(texts([{ domain: "a.test" }], [web]), [], "the second policy allows no queries");
+});
+
+Deno.test("combined domains resolve and open nothing that either side forbids", () => {
+  const names = ["a.test", "b.a.test", "c.b.a.test", "b.test"];
+  const packets = ["192.0.2.1", "198.51.100.1"].flatMap((address) =>
+    [80, 443].map((port) => ({ address, port }))
+  );
+  let opened = 0;
+  for (let seed = 1; seed <= 300; seed++) {
+    const next = seededRandom(seed).float;
+    const network = () => {
+      const entries = (target: () => object) =>
+        Array.from({ length: Math.floor(next() * 3) }, () => ({
+          ...target(),
+          ports: [pick(next, [80, "80-443"])],
+        }));
+      const domains = entries(() => ({ domain: pick(next, [...names, "*.a.test", "*.b.a.test"]) }));
+      const networks = entries(() => ({ cidr: pick(next, ["0.0.0.0/0", "192.0.2.0/24"]) }));
+      const dns = domains.length === 0 && next() < 0.7 ? [{ ports: [53] }] : [];
+      return parse({ network: next() < 0.1 ? {} : { egress: [...domains, ...networks, ...dns] } }).network!;
+    };
+    const [a, b] = [network(), network()];
+    const both = tightenNetwork(a, b)!;
+    const resolves = (rules: typeof a, name: string) => {
+      const domains = resolvableDomains(rules);
+      return domains === undefined ? allowsQueries(rules, "192.168.127.1") : allowsName(domains, name);
+    };
+    for (const name of names) {
+      if (resolves(both, name)) assert.ok(resolves(a, name) && resolves(b, name), `seed ${seed} ${name}`);
+      for (const { address, port } of packets) {
+        const allows = ({ egress, egressDomains = [] }: typeof a) =>
+          egress === undefined ||
+          [...egress, ...egressDomains].some(({ cidr, domain = name, ports = [] }) =>
+            allowsName([domain], name) && holds(cidr, address) && includesPort(ports, port)
+          );
+        if (!allows(both)) continue;
+        assert.ok(allows(a) && allows(b), `seed ${seed} ${name} ${address} ${port}`);
+        if (both.egressDomains?.length) opened++;
+      }
+    }
+  }
+  assert.ok(opened > 100);
 });
 
 Deno.test("too many combined network rules are an error", () => {

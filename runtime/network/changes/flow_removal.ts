@@ -21,13 +21,14 @@ export class FlowRemoval {
 
   /**
    * Deletes the conntrack entries of the connections from and to an IP address. The address must be in
-   * canonical form, and must not get any new connections.
+   * canonical form, and must not get any new connections. With `keepsInbound`, deletes only the entries of
+   * the connections from the address.
    */
-  async remove(address: string): Promise<void> {
+  async remove(address: string, { keepsInbound = false } = {}): Promise<void> {
     const listed = await (address.includes(":") ? this.#ipv6 : this.#ipv4).run();
-    const filters = [`--orig-src ${address}`, `--reply-src ${address}`].filter((each) =>
-      listed?.has(each) ?? true
-    );
+    const filters = [`--orig-src ${address}`, ...keepsInbound ? [] : [`--reply-src ${address}`]].filter((
+      each,
+    ) => listed?.has(each) ?? true);
     await allDone(filters.map((filter) => conntrack(this.#run, ["-D", ...filter.split(" ")])));
   }
 
