@@ -74,6 +74,7 @@ Deno.test("curl and a token with a scope run untrusted code through any node", a
     "box-*",
     "--image",
     "busybox",
+    "--no-contained",
   );
   const [client, beside] = [n1, n2].map((node) => new CurlClient(node, token.trim()));
   await until("n2 knows the token", async () => (await beside.request("/list")).startsWith("200"));
