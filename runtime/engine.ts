@@ -107,6 +107,11 @@ export interface ContainerEngine extends AsyncDisposable {
    * hangs. Throws `precondition` if the container is not running.
    */
   pause(id: string, options?: { signal?: AbortSignal }): Promise<void>;
+  /**
+   * Suspends a container's virtual machine if it can, and otherwise freezes the container. Then syncs the container's own
+   * disk. Only {@linkcode wake} or {@linkcode resume} lets it continue, also if the agent exits. Idempotent.
+   */
+  park(id: string, options: { signal: AbortSignal }): Promise<ContainerInfo>;
   /** Unfreezes a paused container. Idempotent. `wasRunning` is true if the container was no longer paused. */
   resume(id: string): Promise<{ wasRunning: boolean }>;
   /** Returns all containers, including those that are being removed, but not those that are still being created. */

@@ -23,6 +23,14 @@ export const STATE_REASONS = {
 /** The reason of a workload that its scope's suspension has stopped. Its code is "stopped-on-request". */
 export const SUSPENDED = `${STATE_REASONS["stopped-on-request"]}, because its scope is suspended`;
 
+/** Why nothing can enter a paused sandbox. */
+export const PAUSED = "the sandbox is paused; resume it first, for example with E2B's connect";
+
+/** Why a paused sandbox keeps a node from being drained or removed, and what the operator can do. */
+export const PAUSED_STAY =
+  "it is a paused sandbox, which neither moves nor expires, and keeps its files through " +
+  'a reboot; let its client resume it, or delete it with "hypercore remove"';
+
 /** Says how a workload's process has ended. */
 export function exitText(exitCode: number | undefined): string {
   return exitCode === undefined ? "its process is gone" : `exit code ${exitCode}`;

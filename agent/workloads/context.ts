@@ -233,6 +233,8 @@ export class WorkloadContext {
    * supervisor.
    */
   resume: (workload: Workload) => Promise<void> = () => Promise.resolve();
+  /** Called with each workload of an earlier agent, before anything else can act on it. */
+  onAdopted: (workload: Workload) => void = () => {};
 
   constructor(readonly options: WorkloadManagerOptions) {
     this.memory = new FreeMemory(options.engine.memory, options.steadyMs);

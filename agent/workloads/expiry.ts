@@ -52,7 +52,7 @@ export class Expiry implements Disposable {
 
   /** A suspension keeps a workload's files. A node knows all suspensions only once it has joined its cluster. */
   #isKept(workload: Workload): boolean {
-    return isArriving(workload) || workload.record.isSuspended ||
+    return isArriving(workload) || workload.record.isSuspended || workload.pausesAtExpiry ||
       this.#context.options.later.isServing === false || this.#isInSuspendedScope(workload);
   }
 
@@ -77,7 +77,7 @@ export class Expiry implements Disposable {
   async beginAnew(workload: Workload): Promise<void> {
     const { ttlSeconds } = workload.record.request;
     this.#suspended.delete(workload);
-    if (ttlSeconds === 0) return;
+    if (ttlSeconds === 0 || workload.phase === "paused") return;
     await this.extendUntil(workload, Math.round(this.#context.options.nowMs()) + ttlSeconds * 1000);
   }
 
@@ -91,6 +91,7 @@ export class Expiry implements Disposable {
     const { id, record: { request }, phase } = workload;
     const refuse = (reason: string) => cannot(`extend workload "${id}"`, "precondition", reason);
     if (request.ttlSeconds === 0) throw refuse("it has no time to live, and runs until it is removed");
+    if (phase === "paused") throw refuse("it is paused, and does not expire until it is resumed");
     const wantedMs = Math.round(nowMs()) + parseTtlSeconds(seconds) * 1000;
     if (msUntilExpiry(request, nowMs()) <= 0) throw refuse(EXPIRED);
     if (phase === "stopping") throw refuse("it is being removed");

@@ -84,6 +84,8 @@ export interface WorkloadRecord {
   isStoppedInPlace?: boolean;
   /** True if the stopped process starts again when the suspension of its scope is lifted. */
   isSuspended?: boolean;
+  /** Absent unless the workload is a sandbox that has been paused. From then on, its files outlive a boot. */
+  pause?: "paused" | "resumed";
   /** True while the workload sleeps until the next request. */
   isAsleep?: boolean;
   /**
@@ -172,6 +174,7 @@ export function encodeState(record: Omit<WorkloadRecord, "request">): Record<str
     "scope-suspended": record.isSuspended ? "1" : "",
     asleep: record.isAsleep ? "1" : "",
     "last-sleep": record.lastSleep ?? "",
+    ...(record.pause && { pause: record.pause }),
     "taken-from": record.takenFrom ?? "",
   };
   return {
@@ -268,6 +271,7 @@ export function decodeLabels(
     const lastSleep = labels[`${LABEL_PREFIX}last-sleep`] ?? "";
     const outcome = labels[`${LABEL_PREFIX}outcome`];
     const health = labels[`${LABEL_PREFIX}health`];
+    const pause = labels[`${LABEL_PREFIX}pause`];
     const givenTo = labels[`${LABEL_PREFIX}given-to`] ?? "";
     const takenFrom = labels[`${LABEL_PREFIX}taken-from`] ?? "";
     const groupVolumes = Array.from(
@@ -296,6 +300,7 @@ export function decodeLabels(
       ...(labels[`${LABEL_PREFIX}asleep`] === "1" && { isAsleep: true }),
       ...(labels[`${LABEL_PREFIX}suspended`] === "1" && { isStoppedInPlace: true }),
       ...(labels[`${LABEL_PREFIX}scope-suspended`] === "1" && { isSuspended: true }),
+      ...((pause === "paused" || pause === "resumed") && { pause }),
       ...(givenTo !== "" && { givenTo }),
       ...(takenFrom !== "" && { takenFrom }),
       ...((givenTo || takenFrom) !== "" && groupVolumes.length > 0 && { groupVolumes }),

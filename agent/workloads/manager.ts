@@ -32,6 +32,7 @@ import { backupLabels, requestLabels, SEALED_LABEL, UNNAMED_LABELS } from "./lab
 import { type PauseWork, type ResumingWork, whilePaused } from "./pause.ts";
 import { preview } from "./preview.ts";
 import { domainUrl, workloadUrl } from "./routes.ts";
+import { pauseSandbox, resumeSandbox } from "./sandbox_pause.ts";
 import { ScopeSuspension } from "./scope_suspension.ts";
 import { shutDown } from "./shutdown.ts";
 import { Sleeper } from "./sleep/mod.ts";
@@ -594,10 +595,10 @@ export class WorkloadManager implements AsyncDisposable {
     return this.#context.workloads.get(id);
   }
 
-  /** Returns the running or stopping workload with this IP address; undefined if there is none. */
+  /** Returns the running, paused or stopping workload with this IP address; undefined if there is none. */
   at(address: string): Workload | undefined {
     return this.#context.workloads.values().find((workload) =>
-      (workload.phase === "running" || workload.phase === "stopping") && workload.address === address
+      isOneOf(workload.phase, ["running", "paused", "stopping"]) && workload.address === address
     );
   }
 
@@ -658,9 +659,39 @@ export class WorkloadManager implements AsyncDisposable {
   }
 
   /** Publishes that a member of a pool has been claimed, and begins its time to live. */
-  publishClaim(workload: Workload, expiresAtMs: number): void {
-    workload.extend(expiresAtMs);
+  publishClaim(workload: Workload): void {
+    this.#context.changed(workload);
     this.#context.emit("claimed", workload, "a client has claimed it");
+  }
+
+  /** See {@linkcode Supervisor.listedIds}. */
+  get listedIds(): ReadonlySet<string> {
+    return this.#supervisor.listedIds;
+  }
+
+  /** Calls `adopt` with each present workload, and with each one that a later reconciliation finds in containerd. */
+  forEachAdopted(adopt: (workload: Workload) => void): void {
+    this.#context.onAdopted = adopt;
+    for (const workload of this.#context.workloads.values()) {
+      adopt(workload);
+      this.#expiry.follow(workload);
+    }
+  }
+
+  /** Replaces and stores a sandbox's expiry time, in milliseconds since the epoch. It may be earlier than before. */
+  async setExpiry(workload: Workload, atMs: number): Promise<void> {
+    workload.setExpiry(atMs);
+    await this.#expiry.extendUntil(workload, atMs);
+  }
+
+  /** See {@linkcode pauseSandbox}. */
+  pauseSandbox(workload: Workload): Promise<void> {
+    return pauseSandbox(this.#context, workload);
+  }
+
+  /** See {@linkcode resumeSandbox}. */
+  resumeSandbox(workload: Workload, lifeMs: number): Promise<void> {
+    return resumeSandbox(this.#context, workload, lifeMs);
   }
 
   /** Removes those of these workloads that are unclaimed members of pools, in the background. */

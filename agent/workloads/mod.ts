@@ -40,6 +40,7 @@ const PHASES = [
   "starting",
   "running",
   "sleeping",
+  "paused",
   "backing-off",
   "stopped",
   "stopping",

@@ -14,7 +14,15 @@ export interface KnownState {
 }
 
 /** Phase of a workload's lifecycle. */
-export type Phase = "starting" | "running" | "sleeping" | "backing-off" | "stopped" | "stopping" | Outcome;
+export type Phase =
+  | "starting"
+  | "running"
+  | "sleeping"
+  | "paused"
+  | "backing-off"
+  | "stopped"
+  | "stopping"
+  | Outcome;
 
 /** Action that corrects a difference between containerd and the agent's view. */
 export type Action =
@@ -22,6 +30,8 @@ export type Action =
   | { kind: "run"; container: ContainerInfo; record: WorkloadRecord }
   /** The container does not run: apply its restart policy. */
   | { kind: "ended"; container: ContainerInfo; record: WorkloadRecord }
+  /** The container is a paused sandbox: adopt it, and do not let it run. */
+  | { kind: "pause"; container: ContainerInfo; record: WorkloadRecord }
   /** A requested stop of the container was not completed, and must be continued. */
   | { kind: "stop"; container: ContainerInfo; record: WorkloadRecord }
   /** The agent stopped while the workload was moving to this node: ask the former node whether it has handed the workload over. */
@@ -67,6 +77,12 @@ function decide(
     return belief === undefined ? { kind: "decide", container, record } : undefined;
   }
   if (!record.isComplete) return { kind: "remove", id };
+  if (belief?.phase === "paused") return undefined;
+  // A sandbox that was resumed before a reboot returns to its pause, so that its files are not lost.
+  const hasRebooted = record.pause !== undefined && container.status === "no-task" && !record.outcome;
+  if (belief === undefined && (record.pause === "paused" || hasRebooted)) {
+    return { kind: "pause", container, record };
+  }
   if (container.status === "running" || container.status === "paused") {
     const isKnown = belief?.phase === "running" && belief.pid === container.pid &&
       belief.address === container.address;

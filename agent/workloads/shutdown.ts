@@ -37,6 +37,8 @@ async function endProcess(context: WorkloadContext, workload: Workload): Promise
     // aborted that spawn, which then rolls itself back.
     if (workloads.get(id) !== workload || !isComplete || outcome !== undefined) return;
     if (workload.phase === "stopped") return;
+    // A grace period would let a paused sandbox run.
+    if (workload.phase === "paused") return await engine.end(id, { graceMs: 0, signal: closing.signal });
     const graceMs = spec.stopGraceMs;
     if (workload.phase !== "stopping") {
       const address = isExposed(spec) ? workload.routable.address : undefined;
@@ -56,7 +58,8 @@ export async function shutDownUnattended(engine: ContainerEngine, log: Log): Pro
   await Promise.all((await engine.list()).map(async ({ id, labels, status }) => {
     const record = decodeLabels(labels, WITHOUT_LABELS);
     if (record === undefined || record instanceof Error || status === "no-task") return;
-    await logged(id, log, () => engine.end(id, { graceMs: parseStored(record.request).stopGraceMs }));
+    const graceMs = () => record.pause === "paused" ? 0 : parseStored(record.request).stopGraceMs;
+    await logged(id, log, () => engine.end(id, { graceMs: graceMs() }));
   }));
 }
 

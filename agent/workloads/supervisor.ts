@@ -17,6 +17,7 @@ import { isMovableWriter } from "../spec/shares.ts";
 import { msUntilExpiry } from "../spec/ttl.ts";
 import { listAnonymousVolumes } from "./image_volumes.ts";
 import { type Action, reconcile } from "./reconcile.ts";
+import { adoptPaused } from "./sandbox_pause.ts";
 import { rejectSecondServer } from "./shared_data.ts";
 import { rejoinNetworks, requireGrants, startJoined } from "./shared_namespaces.ts";
 import { lastSleep } from "./sleep/sleep_plan.ts";
@@ -52,6 +53,8 @@ interface Ending {
 export class Supervisor {
   readonly #context: WorkloadContext;
   #isFirstPass = true;
+  /** The ids of the containers at the latest reconciliation, including those that it could not adopt. */
+  listedIds: ReadonlySet<string> = new Set();
 
   constructor(context: WorkloadContext) {
     this.#context = context;
@@ -487,6 +490,7 @@ export class Supervisor {
       return workload.belief(workload.phase === "starting" || queue.isBusy(workload.id));
     });
     const listed = await engine.list();
+    this.listedIds = new Set(listed.map(({ id }) => id));
     const isFirst = this.#isFirstPass;
     const containers = isFirst ? await listAnonymousVolumes(this.#context, listed) : listed;
     const actions = reconcile(containers, beliefs, labelCipher);
@@ -538,6 +542,9 @@ export class Supervisor {
         );
         return;
       }
+      case "pause":
+        if (!pass.isFirst && !(await this.#exists(action.container.id))) return;
+        return adoptPaused(context, this.#know(action.container, action.record));
       case "decide":
         return decideLater(context, this.#know(action.container, action.record));
       case "run": {
@@ -585,6 +592,7 @@ export class Supervisor {
     workload.container = container;
     context.workloads.set(container.id, workload);
     context.ledger.adopt(container.id, spec);
+    context.onAdopted(workload);
     if (record.outcome !== undefined) {
       context.ledger.retire(container.id);
       workload.enter(record.outcome, record.exitReason ?? exitText(record.exitCode));

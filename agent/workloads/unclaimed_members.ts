@@ -3,6 +3,7 @@
 import { cannot } from "../../runtime/lib/errors.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
 import { isPoolMember } from "../spec/pool_members.ts";
+import { PAUSED } from "../spec/state_reasons.ts";
 import type { WorkloadContext } from "./context.ts";
 import { stopWorkload } from "./stopper.ts";
 import type { Workload } from "./workload.ts";
@@ -11,10 +12,12 @@ export function isUnclaimed({ spec, claimedAtMs }: Workload): boolean {
   return isPoolMember(spec) && claimedAtMs === undefined;
 }
 
-/** Throws `precondition` for a member that nobody has claimed. `verb` is for the error, such as "exec in". */
+/** Throws `precondition` for a member that nobody has claimed, and for a paused sandbox. `verb` is for the error, such as "exec in". */
 export function requireEnterable(verb: string, workload: Workload): void {
-  if (!isUnclaimed(workload)) return;
-  const reason = `it is an unused member of pool "${workload.spec.job?.pool}"; claim a sandbox first`;
+  if (!isUnclaimed(workload) && workload.phase !== "paused") return;
+  const reason = isUnclaimed(workload)
+    ? `it is an unused member of pool "${workload.spec.job?.pool}"; claim a sandbox first`
+    : PAUSED;
   throw cannot(`${verb} workload "${workload.id}"`, "precondition", reason);
 }
 

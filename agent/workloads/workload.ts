@@ -10,7 +10,7 @@ import type { WorkloadChange } from "../cluster/core/workload_change.ts";
 import type { BackupPlan } from "../spec/backup_plan.ts";
 import type { HealthStatus } from "../spec/health_check.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
-import { poolOfMember } from "../spec/pool_members.ts";
+import { isPoolMember, poolOfMember } from "../spec/pool_members.ts";
 import type { ReasonCode } from "../spec/state_reasons.ts";
 import type { WorkloadRecord } from "./labels.ts";
 import type { KnownState, Phase } from "./reconcile.ts";
@@ -193,6 +193,8 @@ export class Workload {
   claimedAtMs?: number;
   /** When a client's delete killed this sandbox. Its removal can follow much later, and is not billed. */
   killedAtMs?: number;
+  /** Whether agent/sandboxes/ pauses this sandbox when its time to live has passed. It is then not removed. */
+  pausesAtExpiry = false;
   /** Whether this member of a pool has become ready for a claim. */
   wasReady = false;
   /** Number of consecutive failed stops. */
@@ -223,11 +225,11 @@ export class Workload {
 
   /**
    * Replaces the record, but keeps the later expiry time, because an operation may have read the record
-   * before the time to live was extended.
+   * before the time to live was extended. A sandbox's life can also be shortened, so its expiry time is always kept.
    */
   set record(record: WorkloadRecord) {
     const { expiresAtMs } = this.#record.request;
-    const isOutdated = record.request.expiresAtMs < expiresAtMs;
+    const isOutdated = record.request.expiresAtMs < expiresAtMs || isPoolMember(this.spec);
     this.#record = isOutdated ? { ...record, request: { ...record.request, expiresAtMs } } : record;
   }
 
@@ -236,9 +238,14 @@ export class Workload {
    * kept.
    */
   extend(untilMs: number): void {
-    this.record = { ...this.record, request: { ...this.record.request, expiresAtMs: BigInt(untilMs) } };
+    this.setExpiry(Math.max(untilMs, Number(this.record.request.expiresAtMs)));
     this.version++;
     this.#changed(this);
+  }
+
+  /** Replaces the expiry time, in milliseconds since the epoch; zero for none. The caller must publish this change. */
+  setExpiry(atMs: number): void {
+    this.#record = { ...this.#record, request: { ...this.#record.request, expiresAtMs: BigInt(atMs) } };
   }
 
   /**

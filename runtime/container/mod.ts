@@ -69,7 +69,7 @@ import type { LinkTraffic } from "../contract/link_traffic.ts";
 import { TaskMetrics } from "./metrics.ts";
 import { inDifferentNetworkNamespaces } from "./network_modes.ts";
 import { PauseCleanupProcesses } from "./pause_cleanup.ts";
-import { pauseTask, resumeTask } from "./pause_task.ts";
+import { parkTask, pauseTask, resumeTask } from "./pause_task.ts";
 import { processAgeMs } from "../kernel/processes.ts";
 import { type HostResolvers, readHostResolvers } from "../oci/resolv_conf.ts";
 import { renewResolvers } from "./resolver_watch.ts";
@@ -242,6 +242,13 @@ export class ContainerdEngine implements ContainerEngine {
       // Do not pause while an exec process is starting. The shim of containerd 1.6.20 has been seen to hang
       // during a pause.
       await io.betweenExecStarts(id, () => pauseTask(client, id, { signal }), signal);
+    });
+  }
+
+  park(id: string, options: { signal: AbortSignal }): Promise<ContainerInfo> {
+    return this.#change({ verb: "pause", id, signal: options.signal }, async (signal) => {
+      await parkTask(this.#context, await this.get(id), signal);
+      return await this.get(id);
     });
   }
 

@@ -146,6 +146,11 @@ export class OwnDisks {
     }
   }
 
+  /** Syncs a container's file system, and with it the disk image. Does nothing if none is mounted. */
+  async sync(id: string): Promise<void> {
+    if (this.#isMounted(id)) await run("sync", "--file-system", this.#path(id));
+  }
+
   /**
    * Trims a container's mounted file system, which returns the unused space to the node. Meant for a disk
    * that is kept only to be read. Logs a failure instead of throwing.
@@ -155,7 +160,7 @@ export class OwnDisks {
     try {
       await dropPreallocations(this.#path(id));
       // ext4 trims freed blocks only after its journal has recorded them.
-      await run("sync", "--file-system", this.#path(id));
+      await this.sync(id);
       await run("fstrim", this.#path(id));
     } catch (error) {
       this.#log.warn("cannot release the unused space of a removed container's disk", {

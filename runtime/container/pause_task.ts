@@ -1,7 +1,11 @@
 import type { ContainerdClient } from "../containerd/client.ts";
+import type { ContainerInfo } from "../engine.ts";
 import { sleep } from "../lib/async.ts";
 import { cannot, reasonOf } from "../lib/errors.ts";
+import { ignoreMissing, syncFile } from "../lib/files.ts";
 import { retry } from "../lib/retry.ts";
+import type { EngineContext } from "./context.ts";
+import { syncGuest } from "./files/guest_root.ts";
 import { setFreezer } from "./frozen.ts";
 
 /**
@@ -29,6 +33,22 @@ export async function pauseTask(
     const reason = "a process in it keeps waiting for a disk; try again when that is less busy";
     throw cannot(`pause container "${id}"`, "unavailable", reason, { cause });
   });
+}
+
+/** Suspends or freezes a container's task, and then syncs the container's own disk. */
+export async function parkTask(
+  context: EngineContext,
+  { id, vm, pid, status }: ContainerInfo,
+  signal: AbortSignal,
+): Promise<void> {
+  const { client, io, vms, ownDisks } = context;
+  if (status === "running" || status === "suspended") {
+    const isSuspended = vm !== undefined && await vms.suspend(id, { pid, signal }) === undefined;
+    if (vm !== undefined && !isSuspended) await syncGuest(id, context, signal);
+    if (!isSuspended) await io.betweenExecStarts(id, () => pauseTask(client, id, { signal }), signal);
+  }
+  if (vm !== undefined) await syncFile(vms.diskPath(id)).catch(ignoreMissing);
+  await ownDisks.sync(id);
 }
 
 /**

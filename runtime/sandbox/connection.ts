@@ -69,6 +69,10 @@ export class Connection {
     void this.#writing.then(() => this.#calls.delete(call.id));
   }
 
+  releaseAll(error: RuntimeError): void {
+    for (const call of this.#calls.values()) if (!call.signal.aborted) this.release(call, error);
+  }
+
   /** Fails all calls, and leaves the helper running. */
   close(error: RuntimeError): void {
     this.error ??= error;

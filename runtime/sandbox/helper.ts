@@ -19,6 +19,7 @@ const MAX_WIDE_CALLS = 4;
 export class Helper extends Steps {
   readonly #openSession: (signal: AbortSignal) => Promise<HelperSession>;
   readonly #closing = new AbortController();
+  #interrupted = new AbortController();
   #connection: Connection | undefined;
   #connecting: Promise<Connection> | undefined;
   #startedMs = -Infinity;
@@ -61,6 +62,13 @@ export class Helper extends Steps {
     this.#relayKeys = keys;
   }
 
+  /** Fails the open calls with `error`. Their processes are treated as if the client had disconnected. */
+  interrupt(error: RuntimeError): void {
+    this.#interrupted.abort(error);
+    this.#interrupted = new AbortController();
+    this.#connection?.releaseAll(error);
+  }
+
   /** Fails all present and future calls with `error`, and leaves the helper running. */
   close(error: RuntimeError): void {
     this.#closing.abort(error);
@@ -88,7 +96,7 @@ export class Helper extends Steps {
         return this.#connection;
       }
       this.#connecting ??= this.#connect().finally(() => this.#connecting = undefined);
-      return await untilAborted(this.#connecting, signal);
+      return await untilAborted(untilAborted(this.#connecting, this.#interrupted.signal), signal);
     } catch (cause) {
       if (signal.aborted) throw new RuntimeError("canceled", "canceled", { cause });
       throw new RuntimeError(cause instanceof RuntimeError ? cause.code : "failed", bareReason(cause), {

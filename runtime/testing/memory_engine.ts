@@ -257,6 +257,17 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     });
   }
 
+  park(id: string, options: { signal: AbortSignal }): Promise<ContainerInfo> {
+    return this.#lock.run(id, async () => {
+      await this.#begin("park", id, options.signal);
+      const { info } = this.#entry("pause", id);
+      const isSuspendable = info.vm !== undefined && this.suspendBlocker === undefined;
+      if (info.status === "running" && isSuspendable) info.status = "suspended";
+      if (info.status === "running") this.paused.add(id);
+      return copy(info, this.paused);
+    });
+  }
+
   wake(id: string, options: RestartOptions = {}): Promise<string | undefined> {
     return this.#lock.run(id, async () => {
       await this.#begin("wake", id, options.signal);
@@ -510,6 +521,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
       throw cannot(`end container "${id}"`, "precondition", "it is not running");
     }
     const { pid } = info;
+    this.paused.delete(id);
     Object.assign(info, { status: "stopped", exitCode, exitedAtMs: this.#nowMs() });
     this.#emit({ type: "exit", id, pid, exitCode, atMs: info.exitedAtMs! });
   }

@@ -188,7 +188,9 @@ function filesLeftBehind(moving: readonly ListedInstance[]): string[] {
 
 /** Says which workloads a drain waits for, and how to end the wait. */
 function drainWait(instances: readonly ListedInstance[]): string[] {
-  const names = instances.filter(({ workload }) => staysUntilExpiry(workload.sourceRequest)).map(nameOf);
+  const names = instances.filter(({ workload }) =>
+    staysUntilExpiry(workload.sourceRequest) && workload.status !== "paused"
+  ).map(nameOf);
   if (names.length === 0) return [];
   const remove = commandLine`hypercore remove ${names.length > 1 ? "ID" : names[0]}`;
   return [`the drain waits for ${someOf(names)}; to end the wait, run "${remove}"`];

@@ -79,6 +79,7 @@ export function kindOf(
   { phase, record: { outcome, request } }: Workload,
 ): NodeContents["staying"][number]["kind"] | "active" {
   if (outcome !== undefined) return "ended";
+  if (phase === "paused") return "paused";
   if (request.job !== undefined) return "job";
   if (staysUntilExpiry(request)) return "expiring";
   if (request.replica?.isGlobal) return "global";

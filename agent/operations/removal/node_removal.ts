@@ -139,7 +139,9 @@ export class NodeRemoval {
       if (step === "failed") failures.set(id, `${names.get(id)} is left: ${detail}`);
       yield [names.get(id) ?? id, step, node, detail].filter(Boolean).join("  ");
     }
-    const left = having("active", "stopped", "suspended", "job").filter(({ phase }) => phase !== "stopping");
+    const left = having("active", "stopped", "suspended", "job", "paused").filter(({ phase }) =>
+      phase !== "stopping"
+    );
     for (const each of left) failures.getOrInsert(each.id, `${nameOf(each)} is left`);
     if (failures.size > 0) throw this.#refusal([...failures.values()].join("; "));
     this.#checkWanted();

@@ -1,5 +1,6 @@
+import { readdirSync } from "node:fs";
 import { cannot, reasonOf } from "../../../runtime/lib/errors.ts";
-import { unlessMissing } from "../../../runtime/lib/files.ts";
+import { makeDirectory, unlessMissing, writeAtomically } from "../../../runtime/lib/files.ts";
 import { excerpt } from "../../../runtime/lib/text.ts";
 import { DEFAULT_LIFE_MS, MAX_LIFE_MS } from "../../scheduling/pools/pool_request.ts";
 import { inRange } from "../../spec/invalid.ts";
@@ -13,7 +14,7 @@ export interface Claim {
   /** The random part of the id that the client gets. It is never published. */
   secret: string;
   claimedAtMs: number;
-  /** The deadline at the claim. `hypercore extend` postpones only the workload's own expiry time. */
+  /** The deadline at the claim. It never changes; `deadlineMs` in sandboxes.ts returns the present one. */
   expiresAtMs: number;
   metadata: Record<string, string>;
   /** Variables for each command. They are as secret as those of any workload. */
@@ -39,9 +40,14 @@ export interface ClaimRequest extends Pick<Claim, "tokenName" | "secret">, Claim
   lifeMs?: number;
 }
 
+/** Throws `invalid` unless a sandbox may live this long, in milliseconds. */
+export function checkLife(lifeMs: number): void {
+  inRange(lifeMs, { field: "life", min: 1, max: MAX_LIFE_MS, unit: "ms" });
+}
+
 /** Throws `invalid` if a request exceeds a limit. */
 export function checkClaim({ lifeMs = DEFAULT_LIFE_MS, metadata, env }: ClaimRequest): void {
-  inRange(lifeMs, { field: "life", min: 1, max: MAX_LIFE_MS, unit: "ms" });
+  checkLife(lifeMs);
   for (const [name, value] of Object.entries(env ?? {})) {
     if (/^[^=\0]+$/.test(name) && !value.includes("\0")) continue;
     const reason = `its variable "${excerpt(name, 64)}" needs a name without "=", and no NUL character`;
@@ -57,14 +63,16 @@ export function newClaim(request: ClaimRequest, nowMs: number): Claim {
 }
 
 /**
- * Stores each claim in a file that is named after the workload's id. The files outlive the agent. They need not
- * outlive a boot, because no sandbox does, so nothing is synced.
+ * Stores each claim in a file that is named after the workload's id. The files in the state directory outlive the agent,
+ * and are not synced. Only a sandbox that has been paused outlives a boot, so its claim has a copy in the data directory.
  */
 export class ClaimFiles {
   readonly #dir: string;
+  readonly #keptDir: string;
 
-  constructor(stateDir: string) {
+  constructor({ stateDir, dataDir }: { stateDir: string; dataDir: string }) {
     this.#dir = `${stateDir}/claims`;
+    this.#keptDir = `${dataDir}/kept-claims`;
   }
 
   /**
@@ -73,19 +81,32 @@ export class ClaimFiles {
    */
   load(): Map<string, Claim | undefined> {
     Deno.mkdirSync(this.#dir, { recursive: true, mode: 0o700 });
-    return new Map(Array.from(Deno.readDirSync(this.#dir), ({ name }) => [name, this.#read(name)]));
+    return new Map([this.#dir, this.#keptDir].flatMap((dir) => {
+      const names = unlessMissing(() => readdirSync(dir)) ?? [];
+      return names.map((name) => [name, this.#read(`${dir}/${name}`)] as const);
+    }));
   }
 
   write(id: string, claim: Claim): void {
     Deno.writeTextFileSync(`${this.#dir}/${id}`, JSON.stringify(claim), { mode: 0o600 });
   }
 
-  remove(id: string): void {
-    unlessMissing(() => Deno.removeSync(`${this.#dir}/${id}`));
+  /** Stores a copy of a claim that outlives a power cut. */
+  async keep(id: string, claim: Claim): Promise<void> {
+    try {
+      await makeDirectory(this.#keptDir, { mode: 0o700 });
+      await writeAtomically(`${this.#keptDir}/${id}`, JSON.stringify(claim));
+    } catch (cause) {
+      throw cannot(`store the claim of sandbox "${id}"`, "failed", reasonOf(cause), { cause });
+    }
   }
 
-  #read(id: string): Claim | undefined {
-    const text = this.#text(`${this.#dir}/${id}`);
+  remove(id: string): void {
+    for (const dir of [this.#keptDir, this.#dir]) unlessMissing(() => Deno.removeSync(`${dir}/${id}`));
+  }
+
+  #read(path: string): Claim | undefined {
+    const text = this.#text(path);
     try {
       const claim: Claim = JSON.parse(text);
       return [claim.claimedAtMs, claim.expiresAtMs].every(Number.isSafeInteger) ? claim : undefined;

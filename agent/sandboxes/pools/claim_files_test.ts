@@ -5,7 +5,7 @@ Deno.test("an incomplete claim file has no claim, but an unreadable one is an er
   const stateDir = Deno.makeTempDirSync();
   using stack = new DisposableStack();
   stack.defer(() => Deno.removeSync(stateDir, { recursive: true }));
-  const files = new ClaimFiles(stateDir);
+  const files = new ClaimFiles({ stateDir, dataDir: stateDir });
   assert.equal(files.load().size, 0);
   Deno.writeTextFileSync(`${stateDir}/claims/000000000001`, '{"tokenName":"ac');
   assert.deepEqual([...files.load()], [["000000000001", undefined]]);

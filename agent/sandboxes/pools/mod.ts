@@ -6,6 +6,7 @@
 
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { sleepUnref } from "../../../runtime/lib/async.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { onFailure } from "../../../runtime/lib/log.ts";
 import { repeat } from "../../../runtime/lib/repeat.ts";
 import { Helpers } from "../../../runtime/sandbox/helpers.ts";
@@ -16,9 +17,11 @@ import type { Feature } from "../../rpc/mod.ts";
 import type { Placement } from "../../scheduling/placement/mod.ts";
 import type { PoolRecords } from "../../scheduling/pools/pool_records.ts";
 import { isPoolMember } from "../../spec/pool_members.ts";
+import { PAUSED } from "../../spec/state_reasons.ts";
 import type { NodeContext } from "../../subsystem.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { newId } from "../../workloads/mod.ts";
+import { claimRules } from "../egress/claim_rules.ts";
 import { ClaimFiles } from "./claim_files.ts";
 import { startMember } from "./member_starts.ts";
 import { Refills } from "./refills.ts";
@@ -40,7 +43,7 @@ export interface PoolsOptions {
   placement: Placement;
   records: PoolRecords;
   /** The result of {@linkcode adoptSandboxes}. */
-  adopted: readonly Sandbox[];
+  adopted: Map<string, Sandbox>;
 }
 
 export interface Pools extends Feature {
@@ -51,17 +54,21 @@ export interface Pools extends Feature {
   tags(): Record<string, string>;
 }
 
-/** Restores the claims of the adopted workloads, and deletes all other claim files. */
-export function adoptSandboxes({ config }: NodeContext, manager: WorkloadManager): Sandbox[] {
-  const files = new ClaimFiles(config.stateDir);
-  const sandboxes: Sandbox[] = [];
-  for (const [id, claim] of files.load()) {
-    const workload = manager.find(id);
-    if (claim !== undefined && workload !== undefined && isPoolMember(workload.spec)) {
-      sandboxes.push(sandboxOf(workload, claim));
-      workload.extend(claim.expiresAtMs);
-    } else files.remove(id);
-  }
+/**
+ * Restores the claims of the previous agent process, and returns its sandboxes by id. A container that the manager
+ * has failed to adopt keeps its claim, and joins the result if it is adopted later. Deletes all other claim files.
+ */
+export function adoptSandboxes({ config }: NodeContext, manager: WorkloadManager): Map<string, Sandbox> {
+  const files = new ClaimFiles(config);
+  const claims = files.load();
+  const sandboxes = new Map<string, Sandbox>();
+  manager.forEachAdopted((workload) => {
+    const claim = claims.get(workload.id);
+    if (claim === undefined || !isPoolMember(workload.spec)) return;
+    claims.delete(workload.id);
+    sandboxes.set(workload.id, sandboxOf(workload, claim));
+  });
+  for (const [id, claim] of claims) if (claim === undefined || !manager.listedIds.has(id)) files.remove(id);
   return sandboxes;
 }
 
@@ -96,16 +103,20 @@ export function openPools(node: NodeContext, options: PoolsOptions): Pools {
   const sandboxes: Sandboxes = new Sandboxes({
     ...options,
     core: cluster.core,
-    files: new ClaimFiles(config.stateDir),
+    files: new ClaimFiles(config),
     open: (name) => refills.open(name),
     isSuspended: ({ pool }) => suspendedScope(pool) !== undefined,
-    onClaim({ pool, workload, claim }, waitedMs) {
+    prepare: async ({ workload, claim: { egress } }) =>
+      egress && await manager.restrictEgress(workload, claimRules(egress)),
+    onClaim({ pool, workload }, waitedMs) {
       countClaim(pool, waitedMs);
       // Let the client's response go before the change of the node's state.
-      setTimeout(() => manager.publishClaim(workload, claim.expiresAtMs));
+      setTimeout(() => manager.publishClaim(workload));
       void sleepUnref(REFILL_DELAY_MS).then(() => wake());
     },
+    onPause: (id) => helpers.of(id).interrupt(new RuntimeError("precondition", PAUSED)),
     onEnd: (id) => helpers.forget(id),
+    nowMs: Date.now,
     log,
   });
   const countClaim = addMetrics(node, { refills, sandboxes });
@@ -144,7 +155,7 @@ function addMetrics(
     "Members on this node that are ready for a claim",
     () => refills.pools.map(({ name, readyCount }) => [name, readyCount]),
   );
-  gaugeBy("pool", "hypercore_pool_sandboxes", "Claimed members that run on this node", () => {
+  gaugeBy("pool", "hypercore_pool_sandboxes", "Claimed members on this node, including paused ones", () => {
     const byPool = Map.groupBy(sandboxes.list(), ({ pool }) => pool);
     return refills.pools.map(({ name }) => [name, byPool.get(name)?.length ?? 0]);
   });

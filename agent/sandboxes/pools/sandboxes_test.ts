@@ -1,132 +1,16 @@
 import assert from "node:assert/strict";
-import { create } from "@bufbuild/protobuf";
 import { seededRandom } from "../../../gossip/random.ts";
-import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { nextTurn } from "../../../runtime/lib/async.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
-import { silentLog } from "../../../runtime/lib/log.ts";
-import { MemoryEngine } from "../../../runtime/testing/memory_engine.ts";
-import { fake } from "../../../tests/support/fake.ts";
-import type { StoredPool } from "../../scheduling/pools/pool_records.ts";
-import { MAX_LIFE_MS, poolRequest } from "../../scheduling/pools/pool_request.ts";
-import type { NodeContext } from "../../subsystem.ts";
-import { FakeClock, startManager } from "../../workloads/testing.ts";
+import { MAX_LIFE_MS } from "../../scheduling/pools/pool_request.ts";
+import { PAYLOAD_LABEL } from "../../workloads/labels.ts";
 import { ClaimFiles, MAX_CLAIM_BYTES } from "./claim_files.ts";
 import { MAX_REFILLS, MAX_WAITING_CLAIMS } from "./local_pool.ts";
-import { type MemberStartOptions, startMember } from "./member_starts.ts";
-import { adoptSandboxes } from "./mod.ts";
-import { Refills } from "./refills.ts";
-import { MAX_REMOVALS, type Sandbox, Sandboxes } from "./sandboxes.ts";
+import { MAX_REMOVALS, type Sandbox } from "./sandboxes.ts";
+import { TestNode } from "./testing.ts";
 
 const CLAIM = { tokenName: "acme", secret: "0123", env: { KEY: "value" } };
 const NEVER = new AbortController().signal;
-
-/** A node with one pool, whose agent can be killed and started again. */
-class Node implements AsyncDisposable {
-  readonly clock = new FakeClock();
-  readonly engine = new MemoryEngine({ nowMs: () => this.clock.nowMs });
-  readonly stateDir = Deno.makeTempDirSync();
-  readonly local = { isCordoned: false };
-  pool: StoredPool = {
-    id: "0123456789ab",
-    name: "base",
-    size: 3,
-    revision: "1",
-    createdAtMs: 0,
-    createdBy: "",
-    request: poolRequest(
-      create(VmSpawnRequestSchema, {
-        name: "base",
-        imageRef: "box:1",
-        memory: 16,
-        runtime: { name: "runc" },
-      }),
-    ),
-  };
-  /** The ids of the members whose start has begun. */
-  readonly started: string[] = [];
-  #agent: { sandboxes: Sandboxes; refills: Refills; kill(): Promise<void> } | undefined;
-
-  get sandboxes(): Sandboxes {
-    assert.ok(this.#agent);
-    return this.#agent.sandboxes;
-  }
-
-  async start(): Promise<this> {
-    const { engine, clock, stateDir } = this;
-    const { manager } = await startManager({ engine, clock });
-    let isAlive = true;
-    const starts = fake<MemberStartOptions>({
-      node: { id: "1", name: "n1", tags: {} },
-      engine,
-      helpers: { of: () => ({ ready: () => nextTurn() }) },
-      placement: {
-        limits: { check() {}, reserve: () => Promise.resolve(new AsyncDisposableStack()) },
-        policies: { refusal: () => Promise.resolve(undefined) },
-      },
-    });
-    const refills = new Refills({
-      records: { get: () => this.pool, list: () => [this.pool] },
-      manager,
-      placement: { local: this.local, limits: { surplusMembers: () => [] } },
-      suspendedScope: () => undefined,
-      start: (pool, start) => startMember(pool, { ...starts, ...start, manager }),
-      remove: (ids) => isAlive && manager.removeUnclaimed(ids),
-      wake() {},
-      newId: () => {
-        const id = this.started.length.toString(16).padStart(12, "0");
-        this.started.push(id);
-        return id;
-      },
-      steadyMs: () => clock.nowMs,
-    });
-    const sandboxes = new Sandboxes({
-      adopted: adoptSandboxes(fake<NodeContext>({ config: { stateDir } }), manager),
-      files: new ClaimFiles(stateDir),
-      engine,
-      manager: {
-        find: (id) => isAlive ? manager.find(id) : undefined,
-        stop: (...args) => manager.stop(...args),
-      },
-      core: { list: () => [] },
-      open: (name) => refills.open(name),
-      isSuspended: () => false,
-      onClaim() {},
-      onEnd() {},
-      log: silentLog,
-    });
-    const kill = async (): Promise<void> => {
-      isAlive = false;
-      refills[Symbol.dispose]();
-      await manager[Symbol.asyncDispose]();
-    };
-    this.#agent = { sandboxes, refills, kill };
-    return this;
-  }
-
-  async kill(): Promise<void> {
-    await this.#agent?.kill();
-  }
-
-  /** Lets the agent check its members `times` times, and work in between. */
-  async run(times: number, { stepMs = 0 } = {}): Promise<void> {
-    for (let time = 0; time < times; time++) {
-      this.clock.advance(stepMs);
-      this.sandboxes.sweep();
-      this.#agent?.refills.run();
-      await nextTurn();
-    }
-  }
-
-  async containers(): Promise<Map<string, number>> {
-    return new Map((await this.engine.list()).map(({ id, pid }) => [id, pid]));
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await this.kill();
-    await Deno.remove(this.stateDir, { recursive: true });
-  }
-}
 
 Deno.test("no member is given out twice, and no claim is lost, although the agent is killed", async () => {
   for (let seed = 1; seed <= 25; seed++) {
@@ -142,7 +26,7 @@ async function simulate(seed: number): Promise<void> {
     const all = [...ids];
     return all[random.int(all.length || 1)];
   };
-  await using node = await new Node().start();
+  await using node = await new TestNode().start();
   const given: string[] = [];
   /** The sandboxes that clients have, with the pids of their processes at the claim. */
   const held = new Map<string, { pid: number | undefined; claim: Sandbox["claim"] }>();
@@ -183,7 +67,9 @@ async function simulate(seed: number): Promise<void> {
       await Promise.all(pending);
       // The agent may have been writing a claim, which it has not answered.
       const id = pick((await node.containers()).keys().filter((id) => !given.includes(id)));
-      if (id !== undefined) Deno.writeTextFileSync(`${node.stateDir}/claims/${id}`, '{"tokenName":"ac');
+      if (id !== undefined) {
+        Deno.writeTextFileSync(`${node.config.stateDir}/claims/${id}`, '{"tokenName":"ac');
+      }
       await node.start();
       assert.deepEqual(node.sandboxes.list().map(({ id }) => id).sort(), [...held.keys()].sort());
     },
@@ -203,16 +89,15 @@ async function simulate(seed: number): Promise<void> {
   assert.ok(given.length > 0);
   assert.equal(containers.size, held.size + node.pool.size);
   assert.deepEqual([...containers.keys()].filter((id) => given.includes(id)).sort(), [...held.keys()].sort());
-  assert.deepEqual([...new ClaimFiles(node.stateDir).load().keys()].sort(), [...held.keys()].sort());
+  assert.deepEqual([...new ClaimFiles(node.config).load().keys()].sort(), [...held.keys()].sort());
 }
 
 Deno.test("a sandbox keeps its deadline through a restart of the agent", async () => {
-  await using node = await new Node().start();
-  node.clock.nowMs = Date.now();
+  await using node = await new TestNode().start();
   await node.run(10);
-  const sandbox = node.sandboxes.tryClaim("base", { ...CLAIM, lifeMs: 3_600_000 });
+  const sandbox = await node.sandboxes.tryClaim("base", { ...CLAIM, lifeMs: 3_600_000 });
   assert.ok(sandbox);
-  assert.equal(Deno.statSync(`${node.stateDir}/claims/${sandbox.id}`).mode, 0o100600);
+  assert.equal(Deno.statSync(`${node.config.stateDir}/claims/${sandbox.id}`).mode, 0o100600);
   await node.kill();
   await node.start();
   node.clock.advance(sandbox.claim.expiresAtMs - node.clock.nowMs - 1);
@@ -222,23 +107,23 @@ Deno.test("a sandbox keeps its deadline through a restart of the agent", async (
 });
 
 Deno.test("a claim beyond a limit, or one that cannot be stored, gives out nothing", async () => {
-  await using node = await new Node().start();
+  await using node = await new TestNode().start();
   await node.run(10);
   const { sandboxes } = node;
   for (
     const excess of [{ lifeMs: 0 }, { lifeMs: MAX_LIFE_MS + 1 }, { env: { A: "a".repeat(MAX_CLAIM_BYTES) } }]
   ) {
-    assert.throws(() => sandboxes.tryClaim("base", { ...CLAIM, ...excess }), { code: "invalid" });
+    await assert.rejects(sandboxes.tryClaim("base", { ...CLAIM, ...excess }), { code: "invalid" });
   }
-  Deno.removeSync(`${node.stateDir}/claims`);
-  assert.throws(() => sandboxes.tryClaim("base", CLAIM), Deno.errors.NotFound);
+  Deno.removeSync(`${node.config.stateDir}/claims`);
+  await assert.rejects(sandboxes.tryClaim("base", CLAIM), Deno.errors.NotFound);
   await node.run(10);
   assert.deepEqual(sandboxes.list(), []);
   assert.equal((await node.containers()).size, node.pool.size);
 });
 
 Deno.test("waiting claims and concurrent starts are bounded, and failed starts back off", async () => {
-  await using node = await new Node().start();
+  await using node = await new TestNode().start();
   node.engine.onStep = () => Promise.reject(cannot("start it", "failed", "no such program"));
   const claims = Array.from(
     { length: MAX_WAITING_CLAIMS },
@@ -257,16 +142,16 @@ Deno.test("waiting claims and concurrent starts are bounded, and failed starts b
   await Promise.all(claims);
   node.engine.onStep = undefined;
   await node.run(200, { stepMs: 200 });
-  assert.ok(node.sandboxes.tryClaim("base", CLAIM));
+  assert.ok(await node.sandboxes.tryClaim("base", CLAIM));
 });
 
 Deno.test("a delete waits for its removal only while the backlog is full", async () => {
-  await using node = await new Node().start();
+  await using node = await new TestNode().start();
   node.pool = { ...node.pool, size: MAX_REMOVALS + 1 };
   await node.run(100);
-  const [last, ...ids] = Array.from(
+  const [last, ...ids] = await Array.fromAsync(
     { length: node.pool.size },
-    () => node.sandboxes.tryClaim("base", CLAIM)?.id ?? "",
+    async () => (await node.sandboxes.tryClaim("base", CLAIM))?.id ?? "",
   );
   const { promise: unblocked, resolve: unblock } = Promise.withResolvers<void>();
   const remove = node.engine.remove.bind(node.engine);
@@ -279,4 +164,38 @@ Deno.test("a delete waits for its removal only while the backlog is full", async
   unblock();
   await deleted;
   assert.equal((await node.containers()).has(last), false);
+});
+
+Deno.test("a delete fails if it can neither kill nor remove the sandbox", async () => {
+  await using node = await new TestNode().start();
+  const { id } = await node.claim(CLAIM);
+  node.engine.kill = () => Promise.resolve(false);
+  node.engine.failNext("remove", cannot("remove it", "failed", "the runtime hangs"));
+  await assert.rejects(node.sandboxes.delete(id), {
+    code: "unavailable",
+    message: /hangs; it may still run/,
+  });
+  await node.run(10, { stepMs: 1_000 });
+  assert.equal((await node.containers()).has(id), false);
+});
+
+Deno.test("a sandbox keeps its claim if its container is not adopted at the first try", async () => {
+  for (const tryAgain of ["the next agent", "the next reconciliation"]) {
+    await using node = await new TestNode().start();
+    const { id, claim } = await node.claim(CLAIM);
+    await node.kill();
+    const { labels } = await node.engine.get(id);
+    await node.engine.setLabels(id, { [PAYLOAD_LABEL]: "damaged" });
+    await node.start();
+    await node.run(10);
+    assert.equal(node.sandboxes.find(id), undefined);
+    await node.engine.setLabels(id, labels);
+    if (tryAgain === "the next agent") await node.kill().then(() => node.start());
+    else for (const isReachable of [false, true]) node.engine.setReachable(isReachable);
+    await node.run(10);
+    assert.deepEqual(node.sandboxes.find(id)?.claim, claim, tryAgain);
+    node.clock.advance(claim.expiresAtMs - node.clock.nowMs);
+    await node.run(10);
+    assert.equal((await node.containers()).has(id), false);
+  }
 });

@@ -26,6 +26,7 @@ import { MAX_GRACE_MS } from "../../spec/limits.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import { groupKey, type ServiceDependencies, type ServiceGroups } from "../../spec/service_groups.ts";
+import { PAUSED_STAY } from "../../spec/state_reasons.ts";
 import { staysUntilExpiry, stayText } from "../../spec/ttl.ts";
 import type { Takeovers } from "../../storage/mirrors/takeovers.ts";
 import type { PeerServiceOptions } from "../placement/peer_service.ts";
@@ -231,7 +232,7 @@ export class ClusterMoves {
   }
 
   #movable({ nodeId, nodeName, isLive, workload }: ListedInstance): Movable {
-    const { id, generation, createdAtMs, restarts, sourceRequest } = workload;
+    const { id, generation, createdAtMs, restarts, sourceRequest, status } = workload;
     if (!isLive) throw refusal(id, "unavailable", `its node "${nodeName}" is unreachable`);
     if (hasEnded(workload)) throw refusal(id, "precondition", `it has ${workload.status}`);
     return {
@@ -245,7 +246,7 @@ export class ClusterMoves {
       replica: sourceRequest?.replica,
       dependencies: sourceRequest?.replica &&
         this.#options.apps.dependenciesOf(sourceRequest.replica).map(({ service }) => service),
-      stay: staysUntilExpiry(sourceRequest) ? stayText(sourceRequest!) : undefined,
+      stay: staysUntilExpiry(sourceRequest) && status !== "paused" ? stayText(sourceRequest!) : undefined,
     };
   }
 
@@ -663,6 +664,7 @@ export class ClusterMoves {
 export function blockerOf(
   { nodeName, workload: { sourceRequest, status } }: ListedInstance,
 ): string | undefined {
+  if (status === "paused") return PAUSED_STAY;
   if (staysUntilExpiry(sourceRequest)) return stayText(sourceRequest!);
   if (status === "stopped") return `it is stopped; "hypercore start" it first`;
   if (sourceRequest?.job !== undefined) return "it is a job, which would run twice";

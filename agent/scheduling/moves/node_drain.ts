@@ -4,6 +4,7 @@ import { Channel } from "../../../runtime/lib/channel.ts";
 import { cannot, reasonOf, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { DurableState, StoredDrain } from "../../cluster/state/durable.ts";
+import { PAUSED_STAY } from "../../spec/state_reasons.ts";
 import type { LocalNode } from "../placement/local_node.ts";
 import type { MoveDelay } from "../placement/pending_moves.ts";
 import { type ClusterMoves, type Movable } from "./cluster_moves.ts";
@@ -103,7 +104,7 @@ export class NodeDrain implements AsyncDisposable {
 
   /**
    * Reports until when each workload with a time to live stays, and again after an extension. Returns when
-   * they are gone or, with `isOnce`, after the first report.
+   * they are gone or paused or, with `isOnce`, after the first report.
    */
   async *#awaitExpiry(
     { isOnce, signal }: { isOnce: boolean; signal: AbortSignal },
@@ -111,7 +112,10 @@ export class NodeDrain implements AsyncDisposable {
     for (let before = new Map<string, string>();; await sleep(EXPIRY_POLL_MS, signal)) {
       const stays = this.#stays();
       for (const [id, detail] of stays) if (before.get(id) !== detail) yield { id, step: "waiting", detail };
-      for (const id of before.keys()) if (!stays.has(id)) yield { id, step: "stopped" };
+      const remaining = new Set(this.#remaining().map(({ id }) => id));
+      for (const id of before.keys().filter((id) => !stays.has(id))) {
+        yield remaining.has(id) ? { id, step: "failed", detail: PAUSED_STAY } : { id, step: "stopped" };
+      }
       if (isOnce || stays.size === 0) return;
       before = stays;
     }

@@ -6,6 +6,7 @@ import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
+import { isPoolMember } from "../../spec/pool_members.ts";
 import { eventName } from "../../spec/replica_name.ts";
 import { claimedBytes } from "../../spec/resources.ts";
 import type { WorkloadSpec } from "../../spec/mod.ts";
@@ -88,7 +89,7 @@ interface ProofEvent {
   run?: RunInfo;
   endedAtMs?: number;
   exitCode?: number;
-  /** Whether the workload's virtual machine has just been suspended. */
+  /** Whether the workload's virtual machine has just been suspended, or the workload is a paused sandbox. */
   isSuspended?: boolean;
   /** Whether the proof is an additional one of a young run. It is not published by itself. */
   isSample?: boolean;
@@ -145,9 +146,12 @@ export class ProofRecorder implements AsyncDisposable {
     const { signal } = this.#closing;
     const after = untilAborted(started, signal);
     for (const workload of workloads.list()) {
-      if (workload.phase === "running" && !this.#tracked.has(workload.id)) {
-        void this.#note({ id: workload.id, kind: "resume", workload, run: this.#runOf(workload) }, after);
-      }
+      const { id, phase } = workload;
+      if ((phase !== "running" && phase !== "paused") || this.#tracked.has(id)) continue;
+      // The previous agent may have exited before it recorded a pause.
+      const isSuspended = phase === "paused";
+      const kind = isSuspended ? "interval" : "resume";
+      void this.#note({ id, kind, isSuspended, workload, run: this.#runOf(workload) }, after);
     }
     this.#ticking = after.then(async () => {
       // No log expires yet. After a long downtime, the node must first learn which workloads still exist, and
@@ -258,7 +262,8 @@ export class ProofRecorder implements AsyncDisposable {
       case "exited":
       case "sleeping": {
         if (workload === undefined) return;
-        const isSuspended = type === "sleeping" && workload.container?.status === "suspended";
+        const isSuspended = type === "sleeping" &&
+          (workload.container?.status === "suspended" || isPoolMember(workload.spec));
         return void this.#note({
           id,
           // A suspended virtual machine has not exited, and resumes later with the same usage counters. So
@@ -441,10 +446,11 @@ export class ProofRecorder implements AsyncDisposable {
  * Reports whether a queued proof of resource use is still needed. A periodic proof is obsolete once the
  * workload has exited, because a separate proof records the exit.
  */
-function isCurrent({ kind, workload, run }: ProofEvent): boolean {
+function isCurrent({ kind, workload, run, isSuspended }: ProofEvent): boolean {
   if (kind !== "interval" && kind !== "resume") return true;
-  const isAlive = workload?.phase === "running" || workload?.container?.status === "suspended";
-  return isAlive && workload.record.generation === run?.generation;
+  const isAlive = workload?.phase === "running" || workload?.container?.status === "suspended" ||
+    (isSuspended === true && isPoolMember(workload?.spec));
+  return isAlive && workload?.record.generation === run?.generation;
 }
 
 /**

@@ -1,5 +1,8 @@
 import type { EngineContext } from "../context.ts";
 import type { ProcessSession } from "../../engine.ts";
+import { AbortScope } from "../../lib/async.ts";
+import { cannot } from "../../lib/errors.ts";
+import { GUEST_SYNC_MS } from "../../vm/mod.ts";
 import { GUEST_TOOLS } from "../../vm/specs.ts";
 import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "./container_root.ts";
 import { PathError } from "../../trees/foreign_trees.ts";
@@ -79,6 +82,19 @@ export function guestRoot(id: string, { io, vms }: Pick<EngineContext, "io" | "v
     },
     [Symbol.dispose]() {},
   };
+}
+
+/** Makes a guest write its caches to the node. */
+export async function syncGuest(
+  id: string,
+  { io, vms }: Pick<EngineContext, "io" | "vms">,
+  signal: AbortSignal,
+): Promise<void> {
+  using scope = new AbortScope([signal], { timeoutMs: GUEST_SYNC_MS });
+  const command = { args: [`${GUEST_TOOLS}/sh`, "-c", "sync"], signal: scope.signal };
+  await using session = await io.exec(id, command, { relay: vms.execRelay(id, AS_ROOT) });
+  if (await session.exitCode.catch(() => undefined) === 0) return;
+  throw cannot(`sync the files of "${id}"`, "unavailable", "its guest has not written its caches; try again");
 }
 
 /** Yields the standard output of a script that runs tar in a directory, and then throws if tar has failed. */

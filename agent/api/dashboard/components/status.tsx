@@ -16,6 +16,7 @@ const TONES: Partial<Record<State, Tone>> = {
   healthy: "good",
   completed: "idle",
   sleeping: "idle",
+  paused: "idle",
   stopped: "idle",
   "partly stopped": "idle",
   starting: "busy",

@@ -138,7 +138,7 @@ export class Failover implements RescheduleView {
     for (const id of this.#expiring) {
       const best = this.#best(id);
       const overdueMs = this.#overdueMs(id);
-      if (best === undefined || overdueMs < 0 || this.#isEvicted(best)) continue;
+      if (best === undefined || overdueMs < 0 || this.#isEvicted(best) || best.state.mayPause) continue;
       if (this.#isSuspended?.(best.state.sourceRequest ?? {})) continue;
       const turn = this.#context.liveRanking().position(id, selfId, { most: EXPIRY_TURNS });
       if (overdueMs < 2 * REQUEST_SWEEP_MS * turn) continue;

@@ -10,6 +10,7 @@ import { TAG } from "../../../cluster/core/tags.ts";
 import { ReplicaLimits } from "../../../scheduling/placement/core/replica_limits.ts";
 import { howToLeave } from "../../../spec/directories.ts";
 import { groupsOf } from "../../../spec/service_groups.ts";
+import { PAUSED_STAY } from "../../../spec/state_reasons.ts";
 import {
   copiesOf,
   hasImage,
@@ -56,7 +57,7 @@ export interface NodeContents {
   nodeId: string;
   users: readonly User[];
   /** The workloads that are not moved, each with the reason. */
-  staying: readonly { name: string; kind: keyof typeof ENDINGS | "suspended" }[];
+  staying: readonly { name: string; kind: keyof typeof ENDINGS | "suspended" | "paused" }[];
   /** The volumes for which the node has the primary copy. */
   volumes: readonly { name: string; isMissing: boolean }[];
   /**
@@ -114,7 +115,8 @@ export function planRemoval(snapshot: Snapshot, own: NodeContents): RemovalPlan 
   for (const { name, kind } of own.staying) {
     if (kind === "suspended") {
       plan.obstacles.push(`${name} is stopped, and belongs to no application; start or remove it`);
-    } else plan.changes.push(`${name} ${ENDINGS[kind]}`);
+    } else if (kind === "paused") plan.obstacles.push(`${name} stays, because ${PAUSED_STAY}`);
+    else plan.changes.push(`${name} ${ENDINGS[kind]}`);
   }
   planData(plan, scene);
   if (others.length === FAILOVER_NODES - 1) planTwoNodes(plan, snapshot);

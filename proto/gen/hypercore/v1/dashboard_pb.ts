@@ -473,7 +473,7 @@ export type WorkloadView = Message<"hypercore.v1.WorkloadView"> & {
    *
    * @generated from field: string status = 5;
    */
-  status: "starting" | "running" | "sleeping" | "backing-off" | "stopped" | "stopping" | "completed" | "failed" | "unreachable" | "stalled" | "scheduled" | "pool" | "" | NewerValue;
+  status: "starting" | "running" | "sleeping" | "backing-off" | "stopped" | "stopping" | "completed" | "failed" | "unreachable" | "stalled" | "scheduled" | "pool" | "paused" | "" | NewerValue;
 
   /**
    * One of the values of `WorkloadState.health`.
