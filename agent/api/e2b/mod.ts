@@ -6,7 +6,6 @@
 
 import type { IncomingMessage } from "node:http";
 import { Hono, type MiddlewareHandler } from "hono";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { excerpt } from "../../../runtime/lib/text.ts";
 import type { AccessRule } from "../../rpc/access.ts";
@@ -19,7 +18,7 @@ import { HttpError } from "../http/http_error.ts";
 import { HTTP_ACCESS } from "../http/mod.ts";
 import type { AppContext, Env } from "../http/route.ts";
 import { errorFor, SANDBOX_CALL, SANDBOX_STEP } from "../http/v1.ts";
-import { serveEnvd } from "./envd/mod.ts";
+import { serveEnvd, unlessGone } from "./envd/mod.ts";
 import { fromE2bId } from "./ids.ts";
 import { lackOfCall } from "./lacks.ts";
 import { LIFECYCLE, type LifecycleOptions } from "./lifecycle.ts";
@@ -81,11 +80,6 @@ export function e2bApp(options: E2bOptions): Hono<Env> {
 function envdCalls(options: E2bOptions): MiddlewareHandler<Env> {
   const { sandboxes, access, guard, log } = options;
   const signedUrls = new SignedUrls(options);
-  const unlessGone = (error: unknown): never => {
-    if (!(error instanceof RuntimeError) || !["not-found", "precondition"].includes(error.code)) throw error;
-    // The SDKs look for the words "was not found".
-    throw new HttpError(502, `The running sandbox was not found. ${error.message}`);
-  };
   const entryOf = (c: AppContext, named: string | undefined): Entry | Promise<Entry> => {
     const id = named === undefined ? undefined : fromE2bId(named);
     const accessToken = c.req.header("x-access-token");
@@ -104,7 +98,7 @@ function envdCalls(options: E2bOptions): MiddlewareHandler<Env> {
         const sandbox = await sandboxes.open(id, callOf(c)).catch(unlessGone);
         c.set("object", sandbox.pool);
         await sandbox.enter().catch(unlessGone);
-        return await serveEnvd(c, sandbox);
+        return await serveEnvd(c, { steps: sandbox.steps, log });
       }).catch((error) => failure(c, { error, log }));
     });
   };

@@ -136,6 +136,9 @@ export async function receive<T>(
   } catch (error) {
     if (!stalled.signal.aborted) throw error;
     throw new HttpError(408, `Cannot ${action}: no data has arrived for ${MAX_UPLOAD_PAUSE_MS / 1000} s`);
+  } finally {
+    // An open reader would keep the server from draining a rejected body.
+    data.return(undefined).catch(() => {});
   }
 }
 

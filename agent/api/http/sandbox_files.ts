@@ -3,10 +3,10 @@ import type { Steps } from "../../../runtime/sandbox/steps.ts";
 import { FILE_HEADERS, streamedBody } from "./files.ts";
 import type { AppContext } from "./route.ts";
 
-/** Responds with the content of a sandbox's file. A small file needs no stream. */
+/** Responds with the content of a sandbox's file. A small file needs no stream, and is never compressed. */
 export async function sendFile(
   c: AppContext,
-  { steps, path, user }: AsUser & { steps: Steps; path: string },
+  { steps, path, user, compresses }: AsUser & { steps: Steps; path: string; compresses?: boolean },
 ): Promise<Response> {
   const { signal, held } = c.var;
   const { whole, chunks } = held.use(await steps.readFile(path, { user, signal }));
@@ -18,5 +18,9 @@ export async function sendFile(
   const body = await streamedBody(async function* () {
     yield* chunks;
   }, { signal, open: held.move(), onError: c.env.cut });
-  return new Response(body, { headers });
+  if (!compresses) return new Response(body, { headers });
+  const compressed = (body as ReadableStream<Uint8Array<ArrayBuffer>>).pipeThrough(
+    new CompressionStream("gzip"),
+  );
+  return new Response(compressed, { headers: { ...headers, "content-encoding": "gzip" } });
 }
