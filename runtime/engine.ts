@@ -462,6 +462,8 @@ export interface ContainerUsage {
   cpuUs: number;
   /** Memory usage without cached files, which the kernel can reclaim. Shared memory and tmpfs count. */
   memoryBytes: number;
+  /** Memory of those cached files. */
+  cachedBytes?: number;
   diskReadBytes: number;
   diskWrittenBytes: number;
   networkInBytes: number;

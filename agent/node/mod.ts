@@ -240,7 +240,7 @@ export async function startNode(
   const pools: Pools = stack.add(
     openPools(node, { ...machine, cluster, manager, placement, records: desired.pools, adopted }),
   );
-  const { clusterSandboxes } = stack.add(openSandboxCalls(node, { cluster, pools, desired }));
+  const { clusterSandboxes } = stack.add(openSandboxCalls(node, { ...machine, cluster, pools, desired }));
   const operations = openOperations(node, {
     ...machine,
     cluster,

@@ -59,6 +59,7 @@ export class CgroupMetrics {
     return {
       cpuUs,
       memoryBytes: Math.max(0, memoryBytes - cachedBytes),
+      cachedBytes,
       diskReadBytes: ioReadBytes,
       diskWrittenBytes: ioWriteBytes,
       pids,

@@ -27,6 +27,7 @@ Deno.test("the unified cgroup hierarchy is measured, without containers that hav
   assert.deepEqual(rest, {
     cpuUs: 70,
     memoryBytes: 900,
+    cachedBytes: 4_100,
     diskReadBytes: 4,
     diskWrittenBytes: 6,
     pids: 8,

@@ -5,7 +5,7 @@ import { isSameToken } from "../token.ts";
 import type { ApiTokens, Credential } from "../tokens/api_tokens.ts";
 
 export interface AccessTokensOptions {
-  tokens: Pick<ApiTokens, "credentialOf">;
+  tokens: Pick<ApiTokens, "credentialOf" | "list">;
   /** The token in the data directory. Undefined if the API requires no token. */
   localToken: string | undefined;
 }
@@ -31,6 +31,12 @@ export class AccessTokens {
     const name = given.slice(0, Math.max(given.lastIndexOf(":"), 0));
     const known = this.#credentialOf(name);
     return known && isSameToken(given, derive(name, { ...known, sandboxId })) ? known.principal : undefined;
+  }
+
+  /** Returns the names and scopes of all API tokens that can have access tokens. */
+  owners(): Pick<Principal, "name" | "scope">[] {
+    const named = this.#options.tokens.list().filter(({ role }) => role !== "read");
+    return [LOCAL, ...named.map(({ name, scope }) => ({ name, scope: scope || undefined }))];
   }
 
   #credentialOf(name: string): Credential | undefined {

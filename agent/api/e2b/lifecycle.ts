@@ -1,6 +1,11 @@
 /** E2B's REST calls, which create, describe and end sandboxes. agent/sandboxes/calls/ does the work. */
 
-import { type NewSandbox, NewSandboxSchema } from "../../../proto/gen/e2b/rest_pb.ts";
+import {
+  LifeSchema,
+  type NewSandbox,
+  NewSandboxSchema,
+  PauseSchema,
+} from "../../../proto/gen/e2b/rest_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterSandboxes, Details, OpenSandbox, SandboxCall } from "../../sandboxes/calls/mod.ts";
 import { parseEgress } from "../../sandboxes/egress/lists.ts";
@@ -26,20 +31,22 @@ export interface LifecycleOptions {
   domain(): string | undefined;
 }
 
-export type Handler = (c: AppContext, call: SandboxCall & LifecycleOptions) => Promise<Response>;
+type Call = SandboxCall & LifecycleOptions;
+type Handler = (c: AppContext, call: Call) => Promise<Response>;
 
 /** The calls by method and path. Each path also works after `/v2`. */
 export const LIFECYCLE: Readonly<Record<string, Handler>> = {
   "POST /sandboxes": create,
   "GET /sandboxes": list,
-  "GET /sandboxes/:id": async (c, call) => c.json(describe(await (await open(c, call)).get(), call)),
-  "DELETE /sandboxes/:id": async (c, call) => {
-    await (await open(c, call)).delete();
-    return c.body(null, 204);
-  },
+  "GET /sandboxes/:id": get,
+  "DELETE /sandboxes/:id": kill,
+  "POST /sandboxes/:id/connect": connect,
+  "POST /sandboxes/:id/pause": pause,
+  "POST /sandboxes/:id/timeout": setLife,
+  "GET /sandboxes/:id/metrics": metrics,
 };
 
-async function create(c: AppContext, call: SandboxCall & LifecycleOptions): Promise<Response> {
+async function create(c: AppContext, call: Call): Promise<Response> {
   const { sandboxes, client, signal } = call;
   if (c.req.header("idempotency-key") !== undefined) {
     throw new HttpError(
@@ -56,7 +63,7 @@ async function create(c: AppContext, call: SandboxCall & LifecycleOptions): Prom
   return c.json(credentials({ id, pool, settings }, call), 201);
 }
 
-async function list(c: AppContext, call: SandboxCall & LifecycleOptions): Promise<Response> {
+async function list(c: AppContext, call: Call): Promise<Response> {
   const hasPages = c.req.path.startsWith("/v2/");
   const listing = new Listing({ ...!hasPages && { state: ["running"] }, ...c.req.queries() });
   const { sandboxes, missingNodes } = await call.sandboxes.list(call, listing.metadata);
@@ -82,7 +89,61 @@ async function list(c: AppContext, call: SandboxCall & LifecycleOptions): Promis
   return c.json(described.flat(), 200, nextToken === undefined ? {} : { "x-next-token": nextToken });
 }
 
-async function open(c: AppContext, call: SandboxCall & LifecycleOptions): Promise<OpenSandbox> {
+async function get(c: AppContext, call: Call): Promise<Response> {
+  return c.json(describe(await (await open(c, call)).get(), call));
+}
+
+async function kill(c: AppContext, call: Call): Promise<Response> {
+  await (await open(c, call)).delete();
+  return c.body(null, 204);
+}
+
+async function connect(c: AppContext, call: Call): Promise<Response> {
+  const lifeMs = lifeOf(await readRequest(c, LifeSchema, BODY));
+  const opened = await open(c, call);
+  const wasPaused = await opened.resume(lifeMs);
+  const { sandbox, settings } = await opened.get();
+  return c.json(credentials({ ...sandbox, settings }, call), wasPaused ? 201 : 200);
+}
+
+async function pause(c: AppContext, call: Call): Promise<Response> {
+  await readRequest(c, PauseSchema, BODY);
+  if (await (await open(c, call)).pause()) return c.body(null, 204);
+  throw new HttpError(409, "Cannot pause the sandbox: it is paused already");
+}
+
+async function setLife(c: AppContext, call: Call): Promise<Response> {
+  const request = await readRequest(c, LifeSchema, BODY);
+  if (request.timeout === undefined) throw new HttpError(400, 'Cannot set the timeout: "timeout" is missing');
+  await (await open(c, call)).setLife(lifeOf(request));
+  return c.body(null, 204);
+}
+
+/** No history is kept, so the response has the present sample, if it lies in the period. */
+async function metrics(c: AppContext, call: Call): Promise<Response> {
+  const [start = 0, end = Infinity] = ["start", "end"].map((name) => {
+    const text = c.req.query(name);
+    if (text === undefined || /^\d+$/.test(text)) return text === undefined ? text : Number(text);
+    throw new HttpError(400, `Cannot read the metrics: "${name}" must be a number of seconds since 1970`);
+  });
+  const sandbox = await open(c, call);
+  const [sample, { milliCpus, memoryBytes }] = await Promise.all([sandbox.measure(), sandbox.get()]);
+  const timestampUnix = Math.floor((sample?.atMs ?? 0) / 1_000);
+  if (sample === undefined || timestampUnix < start || timestampUnix > end) return c.json([]);
+  return c.json([{
+    timestamp: new Date(sample.atMs),
+    timestampUnix,
+    cpuCount: Math.ceil(milliCpus / 1_000),
+    cpuUsedPct: Math.min(100 * sample.usedMilliCpus / milliCpus, 100),
+    memUsed: sample.memoryBytes,
+    memTotal: memoryBytes,
+    memCache: sample.cachedBytes,
+    diskUsed: sample.diskUsedBytes,
+    diskTotal: sample.diskTotalBytes,
+  }]);
+}
+
+async function open(c: AppContext, call: Call): Promise<OpenSandbox> {
   const sandbox = await call.sandboxes.open(fromE2bId(c.req.param("id") ?? ""), call);
   c.set("object", sandbox.pool);
   return sandbox;
@@ -117,7 +178,7 @@ function identify({ id, pool }: { id: string; pool: string }, { domain }: Lifecy
 /** Returns what an SDK needs to enter a sandbox. */
 function credentials(
   { id, pool, settings }: { id: string; pool: string; settings: ClaimSettings },
-  call: SandboxCall & LifecycleOptions,
+  call: Call,
 ): object {
   return {
     ...identify({ id, pool }, call),
@@ -132,7 +193,8 @@ function describe(details: Details, options: LifecycleOptions): object {
     ...identify(sandbox, options),
     state: sandbox.isPaused ? "paused" : "running",
     startedAt: new Date(sandbox.claimedAtMs),
-    endAt: new Date(expiresAtMs),
+    // A paused sandbox has no deadline, but the SDKs require one.
+    endAt: new Date(expiresAtMs || Date.now()),
     cpuCount: Math.ceil(details.milliCpus / 1_000),
     memoryMB: Math.round(details.memoryBytes / 2 ** 20),
     diskSizeMB: Math.round(details.diskBytes / 2 ** 20),

@@ -1,14 +1,13 @@
-import { Mutex } from "async-mutex";
 import { sha256 } from "../../../runtime/lib/digests.ts";
 import { TokenBuckets } from "../../../runtime/lib/token_buckets.ts";
 import { ANYONE } from "../../rpc/principal.ts";
-import type { ClusterSandboxes, Listed } from "../../sandboxes/calls/mod.ts";
+import { type ClusterSandboxes, covers, type Listed, type SandboxCall } from "../../sandboxes/calls/mod.ts";
 import { HttpError } from "../http/http_error.ts";
 import type { AppContext } from "../http/route.ts";
 import { isSameToken } from "../token.ts";
 import type { AccessTokens } from "./access_tokens.ts";
 
-/** Maximum burst of wrong signatures from one address in URLs that name no sandbox. Then one is allowed per second. */
+/** Maximum burst of wrong signatures from one address. Then one is allowed per second, and other URLs get 429. */
 export const MAX_WRONG_SIGNATURES = 20;
 
 export interface SignedUrlsOptions {
@@ -25,7 +24,6 @@ export interface Entry {
 /** Checks the URLs with which anybody can read or write one file. An SDK signs them with an access token. */
 export class SignedUrls {
   readonly #options: SignedUrlsOptions;
-  readonly #searching = new Mutex();
   readonly #wrong = new TokenBuckets(MAX_WRONG_SIGNATURES, 1);
 
   constructor(options: SignedUrlsOptions) {
@@ -39,42 +37,48 @@ export class SignedUrls {
     if (expiration !== undefined && !(/^\d+$/.test(expiration) && Number(expiration) * 1_000 >= Date.now())) {
       throw new HttpError(401, "signature is already expired");
     }
-    if (id === undefined) return await this.#searching.runExclusive(() => this.#search(c));
-    const sandbox = await this.#options.sandboxes.open(id, { client: ANYONE, signal: c.env.signal });
-    return this.#match(c, [(await sandbox.get()).sandbox]) ?? refuse();
-  }
-
-  /** With `E2B_SANDBOX_URL`, a signed URL does not name its sandbox, so all sandboxes are tried. */
-  async #search(c: AppContext): Promise<Entry> {
-    const { host, signal } = c.env;
-    const use = { cost: 1, nowMs: performance.now() };
-    if (this.#wrong.dueMs(host, use) > use.nowMs) {
-      throw new HttpError(
-        429,
-        "Cannot check the URL: this address has sent too many wrong signatures; try later",
-      );
-    }
-    const entry = this.#match(c, (await this.#options.sandboxes.list({ client: ANYONE, signal })).sandboxes);
-    if (entry === undefined) this.#wrong.charge(host, use);
-    return entry ?? refuse();
-  }
-
-  #match(c: AppContext, sandboxes: readonly Listed[]): Entry | undefined {
-    const { path = "", username = "", signature = "", signature_expiration: expiration } = c.req.query();
+    this.#requireTrust(c);
+    const sandboxes = await this.#candidates(id, { client: ANYONE, signal: c.env.signal });
+    // Other wrong signatures can have arrived meanwhile.
+    this.#requireTrust(c);
+    const { path = "", username = "", signature = "" } = c.req.query();
     const operation = ["GET", "HEAD"].includes(c.req.method) ? "read" : "write";
-    for (const { id, tokenNames } of sandboxes) {
-      for (const accessToken of tokenNames.map((name) => this.#options.access.tokenFor(name, id))) {
-        const signed = [path, operation, username, accessToken, expiration ?? []].flat().join(":");
-        const wanted = `v1_${sha256(signed).toBase64({ omitPadding: true })}`;
-        if (isSameToken(signature, wanted)) return { id, accessToken };
+    for (const entry of this.#entries(sandboxes)) {
+      const signed = [path, operation, username, entry.accessToken, expiration ?? []].flat().join(":");
+      if (isSameToken(signature, `v1_${sha256(signed).toBase64({ omitPadding: true })}`)) return entry;
+    }
+    this.#wrong.charge(c.env.host, { cost: 1, nowMs: performance.now() });
+    throw new HttpError(
+      401,
+      "Cannot accept the URL: its signature is wrong, or its sandbox or token has ended",
+    );
+  }
+
+  #requireTrust({ env: { host } }: AppContext): void {
+    const nowMs = performance.now();
+    if (this.#wrong.dueMs(host, { cost: 1, nowMs }) <= nowMs) return;
+    throw new HttpError(
+      429,
+      "Cannot check the URL: this address has sent too many wrong signatures; try later",
+    );
+  }
+
+  /** With `E2B_SANDBOX_URL`, a signed URL does not name its sandbox, so it can be any. */
+  async #candidates(id: string | undefined, call: SandboxCall): Promise<Listed[]> {
+    const { sandboxes } = this.#options;
+    if (id === undefined) return (await sandboxes.list(call)).sandboxes;
+    return [(await (await sandboxes.open(id, call)).get()).sandbox];
+  }
+
+  /** Yields the access tokens of the claiming tokens, and then those of all tokens that can have connected. */
+  *#entries(sandboxes: readonly Listed[]): Generator<Entry> {
+    const { access } = this.#options;
+    for (const { id, tokenName } of sandboxes) yield { id, accessToken: access.tokenFor(tokenName, id) };
+    const owners = access.owners();
+    for (const [pool, members] of Map.groupBy(sandboxes, ({ pool }) => pool)) {
+      for (const { name } of owners.filter((owner) => covers(owner, pool))) {
+        for (const { id } of members) yield { id, accessToken: access.tokenFor(name, id) };
       }
     }
   }
-}
-
-function refuse(): never {
-  throw new HttpError(
-    401,
-    "Cannot accept the URL: its signature is wrong, or its sandbox or token has ended",
-  );
 }

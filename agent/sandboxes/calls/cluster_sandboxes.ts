@@ -20,13 +20,14 @@ import {
   type SandboxNode,
   type Target,
 } from "./node_sandboxes.ts";
+import type { Sample } from "./samples.ts";
 
 /** Maximum number of one node's claims and steps that another node serves at a time. More get `exhausted`. */
 export const MAX_FORWARDED_CALLS = PEER_LIMITS.streamsPerConnection;
 /** Deadline of the calls that another node answers from its memory, in milliseconds. */
 const ANSWER_MS = 5_000;
-/** Deadline of a delete, which waits for its removal if the node has a backlog, in milliseconds. */
-const DELETE_MS = 120_000;
+/** Deadline of the calls that can wait for a sync, a start or a removal, in milliseconds. */
+const CHANGE_MS = 120_000;
 
 /** A client's call. */
 export interface SandboxCall {
@@ -48,6 +49,13 @@ export interface OpenSandbox {
   get(): Promise<Details>;
   /** Resolves once the sandbox can serve a step. */
   enter(): Promise<void>;
+  /** Returns false if the sandbox was paused already. */
+  pause(): Promise<boolean>;
+  /** Returns false if the sandbox runs already. Its life is then extended to `lifeMs`, but never shortened. */
+  resume(lifeMs: number): Promise<boolean>;
+  setLife(lifeMs: number): Promise<void>;
+  /** Returns undefined while the sandbox is paused. */
+  measure(): Promise<Sample | undefined>;
   steps: Steps;
   delete(): Promise<void>;
 }
@@ -132,12 +140,20 @@ export class ClusterSandboxes {
     const { nodeId, pool } = this.#locate(id, client) ?? await this.#search(id, call);
     const [target, headers] = [{ client, id }, onBehalfOf(client.name)];
     const { signal } = call;
+    const [lookup, slow] = [() => this.#lookup(nodeId), { signal, headers, timeoutMs: CHANGE_MS }];
     return {
       pool,
-      get: async () => complete(await this.#lookup(nodeId).get(target, { signal, timeoutMs: ANSWER_MS })),
-      enter: async () => void await this.#lookup(nodeId).enter(target, { signal, timeoutMs: DELETE_MS }),
+      get: async () => complete(await lookup().get(target, { signal, timeoutMs: ANSWER_MS })),
+      enter: async () => void await lookup().enter(target, slow),
+      pause: async () => (await lookup().pause(target, slow)).isChanged,
+      resume: async (lifeMs) => (await lookup().resume({ target, lifeMs }, slow)).isChanged,
+      setLife: async (lifeMs) => void await lookup().setLife({ target, lifeMs }, slow),
+      measure: async () => {
+        using node = this.#node(nodeId, client);
+        return (await node.service.measure(target, slow)).sample;
+      },
       steps: this.#steps(nodeId, target),
-      delete: async () => void await this.#lookup(nodeId).delete(target, { headers, timeoutMs: DELETE_MS }),
+      delete: async () => void await lookup().delete(target, { headers, timeoutMs: CHANGE_MS }),
     };
   }
 
@@ -191,7 +207,7 @@ export class ClusterSandboxes {
   }
 
   /** Returns a node's service for short calls, which do not wait behind steps. */
-  #lookup(nodeId: string): Pick<SandboxNode, "list" | "get" | "enter" | "delete"> {
+  #lookup(nodeId: string): SandboxNode {
     const { local, network } = this.#options;
     return nodeId === this.#options.nodeId ? local : network.client(SandboxService, nodeId);
   }

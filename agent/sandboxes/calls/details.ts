@@ -2,7 +2,7 @@
 
 import { cannot } from "../../../runtime/lib/errors.ts";
 import type { ClaimSettings } from "../pools/claim_files.ts";
-import type { Sandbox } from "../pools/sandboxes.ts";
+import { deadlineMs, isPaused, type Sandbox } from "../pools/sandboxes.ts";
 import { sandboxId } from "./ids.ts";
 
 export interface Listed {
@@ -11,14 +11,15 @@ export interface Listed {
   pool: string;
   claimedAtMs: number;
   isPaused: boolean;
-  /** Names of the API tokens for which the sandbox has access tokens. */
-  tokenNames: string[];
+  /** Name of the API token that has claimed the sandbox. */
+  tokenName: string;
 }
 
 export interface Details {
   sandbox: Listed;
   /** Without the variables. */
   settings: ClaimSettings;
+  /** 0 while the sandbox is paused. */
   expiresAtMs: number;
   milliCpus: number;
   memoryBytes: number;
@@ -27,12 +28,13 @@ export interface Details {
 
 export function listedOf(sandbox: Sandbox): Listed {
   const { pool, claim: { claimedAtMs, tokenName } } = sandbox;
-  return { id: sandboxId(sandbox), pool, claimedAtMs, isPaused: false, tokenNames: [tokenName] };
+  return { id: sandboxId(sandbox), pool, claimedAtMs, isPaused: isPaused(sandbox), tokenName };
 }
 
 export function detailsOf(sandbox: Sandbox): Details {
-  const { claim: { metadata, e2b, egress, expiresAtMs }, workload: { spec } } = sandbox;
+  const { claim: { metadata, e2b, egress }, workload: { spec } } = sandbox;
   const { milliCpus, memoryBytes, diskBytes = 0 } = spec;
+  const expiresAtMs = deadlineMs(sandbox) ?? 0;
   const settings = { metadata, e2b, egress };
   return { sandbox: listedOf(sandbox), settings, expiresAtMs, milliCpus, memoryBytes, diskBytes };
 }

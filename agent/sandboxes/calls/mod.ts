@@ -4,6 +4,7 @@
  */
 
 import { SandboxService } from "../../../proto/gen/hypercore/v1/sandbox_pb.ts";
+import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { DesiredState } from "../../apps/desired_state.ts";
 import { checkEntry as checkMounts } from "../../apps/validation/token_mounts.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
@@ -18,20 +19,26 @@ import { NodeSandboxes, type NodeSandboxesOptions } from "./node_sandboxes.ts";
 export type { ClaimCall, ClusterSandboxes, OpenSandbox, SandboxCall } from "./cluster_sandboxes.ts";
 export type { Details, Listed } from "./details.ts";
 export { workloadIdOf } from "./ids.ts";
+export { covers } from "./node_sandboxes.ts";
 
 /** The audit log names no sandbox, because its id is a secret, and thousands of them would fill the log. */
 const UNNAMED = { fields: [] };
 
 export function openSandboxCalls(
   { nodeId }: NodeContext,
-  { cluster, pools, desired }: { cluster: ClusterSubsystem; pools: Pools; desired: DesiredState },
+  { engine, cluster, pools, desired }: {
+    engine: ContainerEngine;
+    cluster: ClusterSubsystem;
+    pools: Pools;
+    desired: DesiredState;
+  },
 ): Feature & { clusterSandboxes: ClusterSandboxes } {
   const { sandboxes, helpers, records } = pools;
   const checkEntry: NodeSandboxesOptions["checkEntry"] = (request, client) => {
     checkHostRole(request, client);
     checkMounts(request, { store: desired.apps, client });
   };
-  const local = new NodeSandboxes({ sandboxes, helpers, checkEntry });
+  const local = new NodeSandboxes({ sandboxes, engine, helpers, checkEntry });
   const readyByNode = (pool: string) => sandboxes.readyByNode(pool);
   const { core, network } = cluster;
   return {
@@ -49,6 +56,9 @@ export function openSandboxCalls(
       recorded: {
         claim: { fields: ["pool"] },
         delete: UNNAMED,
+        pause: UNNAMED,
+        resume: UNNAMED,
+        setLife: UNNAMED,
         step: UNNAMED,
       },
     })],

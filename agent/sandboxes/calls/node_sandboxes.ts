@@ -1,6 +1,8 @@
 import type { CallOptions } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SandboxClient } from "../../../proto/gen/hypercore/v1/sandbox_pb.ts";
+import type { ContainerEngine } from "../../../runtime/engine.ts";
+import { cannot } from "../../../runtime/lib/errors.ts";
 import type { Request } from "../../../runtime/sandbox/calls.ts";
 import type { Helpers } from "../../../runtime/sandbox/helpers.ts";
 import type { Channel, Part } from "../../../runtime/sandbox/reply.ts";
@@ -8,10 +10,11 @@ import type { StepOptions } from "../../../runtime/sandbox/steps.ts";
 import { isRole, type Principal } from "../../rpc/principal.ts";
 import { scopeCovers } from "../../spec/scope_names.ts";
 import type { ClaimSettings } from "../pools/claim_files.ts";
-import type { Sandbox, Sandboxes } from "../pools/sandboxes.ts";
+import { isPaused, type Sandbox, type Sandboxes } from "../pools/sandboxes.ts";
 import { type Details, detailsOf, type Listed, listedOf, plainSettings } from "./details.ts";
 import { serveForwarded, type StepRequest } from "./forwarding.ts";
 import { isIdOf, newSecret, noSandbox, sandboxId, workloadIdOf } from "./ids.ts";
+import { type Sample, sampleOf } from "./samples.ts";
 
 type Client = Pick<SandboxClient, "name" | "role" | "scope">;
 type Call = Pick<CallOptions, "headers" | "timeoutMs"> & { signal: AbortSignal };
@@ -22,6 +25,8 @@ type ClaimRequest = {
   waits: boolean;
   settings?: ClaimSettings;
 };
+type LifeRequest = { target?: Target; lifeMs: number };
+type Change = { isChanged: boolean };
 type ListRequest = Target & { metadata?: Record<string, string> };
 
 /** Names a sandbox, and the client that wants to use it. */
@@ -36,11 +41,19 @@ export interface SandboxNode {
   get(target: Target, call: Call): Partial<Details> | Promise<Partial<Details>>;
   enter(target: Target, call: Call): Partial<Details> | Promise<Partial<Details>>;
   list(request: ListRequest, call: Call): { sandboxes: Listed[] } | Promise<{ sandboxes: Listed[] }>;
+  pause(target: Target, call: Call): Promise<Change>;
+  resume(request: LifeRequest, call: Call): Promise<Change>;
+  setLife(request: LifeRequest, call: Call): Promise<Change>;
+  measure(target: Target, call: Call): Promise<{ sample?: Sample }>;
   delete(target: Target, call: Partial<Call>): Promise<object>;
 }
 
 export interface NodeSandboxesOptions {
-  sandboxes: Pick<Sandboxes, "tryClaim" | "claim" | "find" | "list" | "delete">;
+  sandboxes: Pick<
+    Sandboxes,
+    "tryClaim" | "claim" | "find" | "list" | "pause" | "resume" | "setLife" | "delete"
+  >;
+  engine: Pick<ContainerEngine, "usage">;
   helpers: Pick<Helpers, "of">;
   /** Throws `denied` if the client's role does not suffice to enter a workload with this request. */
   checkEntry: (request: VmSpawnRequest, client: Principal) => void;
@@ -84,8 +97,30 @@ export class NodeSandboxes implements SandboxNode {
     return detailsOf(this.#require(target));
   }
 
-  enter(target: Target): Details {
+  async enter(target: Target): Promise<Details> {
+    const sandbox = this.#permit(target);
+    if (isPaused(sandbox) && sandbox.claim.e2b?.autoResume) await this.#options.sandboxes.resume(sandbox.id);
     return detailsOf(this.#enter(target));
+  }
+
+  async pause(target: Target): Promise<Change> {
+    return { isChanged: await this.#options.sandboxes.pause(this.#require(target).id) };
+  }
+
+  async resume({ target, lifeMs }: LifeRequest): Promise<Change> {
+    return { isChanged: await this.#options.sandboxes.resume(this.#permit(target).id, { lifeMs }) };
+  }
+
+  async setLife({ target, lifeMs }: LifeRequest): Promise<Change> {
+    await this.#options.sandboxes.setLife(this.#require(target).id, lifeMs);
+    return { isChanged: true };
+  }
+
+  async measure(target: Target, { signal }: Pick<Call, "signal">): Promise<{ sample?: Sample }> {
+    const { engine, helpers } = this.#options;
+    const sandbox = this.#require(target);
+    if (isPaused(sandbox)) return {};
+    return { sample: await sampleOf(sandbox, { engine, helper: helpers.of(sandbox.id), signal }) };
   }
 
   async delete(target: Target): Promise<object> {
@@ -112,13 +147,20 @@ export class NodeSandboxes implements SandboxNode {
     return sandbox && isIdOf(sandbox, id) && covers(client, sandbox.pool) ? sandbox : undefined;
   }
 
-  #require(target: Target): Sandbox {
+  #require(target: Target = { id: "" }): Sandbox {
     const sandbox = this.#find(target);
     if (sandbox === undefined) throw noSandbox(target.id);
     return sandbox;
   }
 
-  #enter(target: Target = { id: "" }): Sandbox {
+  /** Returns a sandbox that runs, if the client may enter it. */
+  #enter(target: Target | undefined): Sandbox {
+    const sandbox = this.#permit(target);
+    if (!isPaused(sandbox)) return sandbox;
+    throw cannot(`enter sandbox "${sandbox.id}"`, "precondition", "it is paused; connect to it to resume it");
+  }
+
+  #permit(target: Target = { id: "" }): Sandbox {
     const sandbox = this.#require(target);
     const { name = "", role = "", scope } = target.client ?? {};
     this.#options.checkEntry(sandbox.workload.record.request, {
