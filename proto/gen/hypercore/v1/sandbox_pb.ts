@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/sandbox.proto.
  */
 export const file_hypercore_v1_sandbox: GenFile = /*@__PURE__*/
-  fileDesc("ChpoeXBlcmNvcmUvdjEvc2FuZGJveC5wcm90bxIMaHlwZXJjb3JlLnYxIkkKDVNhbmRib3hDbGllbnQSDAoEbmFtZRgBIAEoCRIMCgRyb2xlGAIgASgJEhIKBXNjb3BlGAMgASgJSACIAQFCCAoGX3Njb3BlIp8BChNDbGFpbVNhbmRib3hSZXF1ZXN0EisKBmNsaWVudBgBIAEoCzIbLmh5cGVyY29yZS52MS5TYW5kYm94Q2xpZW50EgwKBHBvb2wYAiABKAkSDwoHbGlmZV9tcxgDIAEoDRINCgV3YWl0cxgEIAEoCBItCghzZXR0aW5ncxgFIAEoCzIbLmh5cGVyY29yZS52MS5DbGFpbVNldHRpbmdzIq8CCg1DbGFpbVNldHRpbmdzEjsKCG1ldGFkYXRhGAEgAygLMikuaHlwZXJjb3JlLnYxLkNsYWltU2V0dGluZ3MuTWV0YWRhdGFFbnRyeRIxCgNlbnYYAiADKAsyJC5oeXBlcmNvcmUudjEuQ2xhaW1TZXR0aW5ncy5FbnZFbnRyeRImCgNlMmIYAyABKAsyGS5oeXBlcmNvcmUudjEuRTJiU2V0dGluZ3MSKQoGZWdyZXNzGAQgASgLMhkuaHlwZXJjb3JlLnYxLkNsYWltRWdyZXNzGi8KDU1ldGFkYXRhRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ARoqCghFbnZFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIl4KC0UyYlNldHRpbmdzEhUKDXRyYWZmaWNfdG9rZW4YASABKAkSEgoKYXV0b19wYXVzZRgCIAEoCBITCgthdXRvX3Jlc3VtZRgDIAEoCBIPCgdsaWZlX21zGAQgASgNIioKC0NsYWltRWdyZXNzEg0KBWFsbG93GAEgAygJEgwKBGRlbnkYAiADKAkiaQoOQ2xhaW1lZFNhbmRib3gSCgoCaWQYASABKAkSDAoEcG9vbBgCIAEoCRIVCg1jbGFpbWVkX2F0X21zGAMgASgBEhEKCWlzX3BhdXNlZBgEIAEoCBITCgt0b2tlbl9uYW1lcxgFIAMoCSLDAQoOU2FuZGJveERldGFpbHMSLQoHc2FuZGJveBgBIAEoCzIcLmh5cGVyY29yZS52MS5DbGFpbWVkU2FuZGJveBItCghzZXR0aW5ncxgCIAEoCzIbLmh5cGVyY29yZS52MS5DbGFpbVNldHRpbmdzEhUKDWV4cGlyZXNfYXRfbXMYAyABKAESEgoKbWlsbGlfY3B1cxgEIAEoDRIUCgxtZW1vcnlfYnl0ZXMYBSABKAESEgoKZGlza19ieXRlcxgGIAEoASLEAQoUTGlzdFNhbmRib3hlc1JlcXVlc3QSKwoGY2xpZW50GAEgASgLMhsuaHlwZXJjb3JlLnYxLlNhbmRib3hDbGllbnQSCgoCaWQYAiABKAkSQgoIbWV0YWRhdGEYAyADKAsyMC5oeXBlcmNvcmUudjEuTGlzdFNhbmRib3hlc1JlcXVlc3QuTWV0YWRhdGFFbnRyeRovCg1NZXRhZGF0YUVudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiSAoVTGlzdFNhbmRib3hlc1Jlc3BvbnNlEi8KCXNhbmRib3hlcxgBIAMoCzIcLmh5cGVyY29yZS52MS5DbGFpbWVkU2FuZGJveCJICg1TYW5kYm94VGFyZ2V0EisKBmNsaWVudBgBIAEoCzIbLmh5cGVyY29yZS52MS5TYW5kYm94Q2xpZW50EgoKAmlkGAIgASgJIhcKFURlbGV0ZVNhbmRib3hSZXNwb25zZSK7AQoSU2FuZGJveFN0ZXBSZXF1ZXN0EjcKBXN0YXJ0GAEgASgLMiYuaHlwZXJjb3JlLnYxLlNhbmRib3hTdGVwUmVxdWVzdC5TdGFydEgAEg4KBGRhdGEYAiABKAxIABINCgNlbmQYAyABKAhIABpCCgVTdGFydBIrCgZ0YXJnZXQYASABKAsyGy5oeXBlcmNvcmUudjEuU2FuZGJveFRhcmdldBIMCgRqc29uGAIgASgJQgkKB3JlcXVlc3QiNAoTU2FuZGJveFN0ZXBSZXNwb25zZRIMCgRraW5kGAEgASgJEg8KB3BheWxvYWQYAiABKAwiPAoPQ3JlYXRlVm1SZXF1ZXN0EhQKDHJlc3RvcmVfcG9vbBgBIAEoCRITCgt0dGxfc2Vjb25kcxgCIAEoDSIeChBDcmVhdGVWbVJlc3BvbnNlEgoKAmlkGAEgASgJIlAKFENyZWF0ZVZtR3JvdXBSZXF1ZXN0Eg0KBWNvdW50GAEgASgNEhQKDHJlc3RvcmVfcG9vbBgCIAEoCRITCgt0dGxfc2Vjb25kcxgDIAEoDSIsCgZWbUxpc3QSCwoDaWRzGAEgAygJEhUKDW1pc3Npbmdfbm9kZXMYAiADKAkiGQoJVm1Db21tYW5kEgwKBGFyZ3YYASADKAkiRAoPVm1Db21tYW5kUmVzdWx0Eg4KBnN0ZG91dBgBIAEoDBIOCgZzdGRlcnIYAiABKAwSEQoJZXhpdF9jb2RlGAMgASgNMs4DCg5TYW5kYm94U2VydmljZRJICgVDbGFpbRIhLmh5cGVyY29yZS52MS5DbGFpbVNhbmRib3hSZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLkNsYWltZWRTYW5kYm94Ek8KBExpc3QSIi5oeXBlcmNvcmUudjEuTGlzdFNhbmRib3hlc1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuTGlzdFNhbmRib3hlc1Jlc3BvbnNlEkAKA0dldBIbLmh5cGVyY29yZS52MS5TYW5kYm94VGFyZ2V0GhwuaHlwZXJjb3JlLnYxLlNhbmRib3hEZXRhaWxzEkIKBUVudGVyEhsuaHlwZXJjb3JlLnYxLlNhbmRib3hUYXJnZXQaHC5oeXBlcmNvcmUudjEuU2FuZGJveERldGFpbHMSSgoGRGVsZXRlEhsuaHlwZXJjb3JlLnYxLlNhbmRib3hUYXJnZXQaIy5oeXBlcmNvcmUudjEuRGVsZXRlU2FuZGJveFJlc3BvbnNlEk8KBFN0ZXASIC5oeXBlcmNvcmUudjEuU2FuZGJveFN0ZXBSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLlNhbmRib3hTdGVwUmVzcG9uc2UoATABYgZwcm90bzM");
+  fileDesc("ChpoeXBlcmNvcmUvdjEvc2FuZGJveC5wcm90bxIMaHlwZXJjb3JlLnYxIkkKDVNhbmRib3hDbGllbnQSDAoEbmFtZRgBIAEoCRIMCgRyb2xlGAIgASgJEhIKBXNjb3BlGAMgASgJSACIAQFCCAoGX3Njb3BlIp8BChNDbGFpbVNhbmRib3hSZXF1ZXN0EisKBmNsaWVudBgBIAEoCzIbLmh5cGVyY29yZS52MS5TYW5kYm94Q2xpZW50EgwKBHBvb2wYAiABKAkSDwoHbGlmZV9tcxgDIAEoDRINCgV3YWl0cxgEIAEoCBItCghzZXR0aW5ncxgFIAEoCzIbLmh5cGVyY29yZS52MS5DbGFpbVNldHRpbmdzIq8CCg1DbGFpbVNldHRpbmdzEjsKCG1ldGFkYXRhGAEgAygLMikuaHlwZXJjb3JlLnYxLkNsYWltU2V0dGluZ3MuTWV0YWRhdGFFbnRyeRIxCgNlbnYYAiADKAsyJC5oeXBlcmNvcmUudjEuQ2xhaW1TZXR0aW5ncy5FbnZFbnRyeRImCgNlMmIYAyABKAsyGS5oeXBlcmNvcmUudjEuRTJiU2V0dGluZ3MSKQoGZWdyZXNzGAQgASgLMhkuaHlwZXJjb3JlLnYxLkNsYWltRWdyZXNzGi8KDU1ldGFkYXRhRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ARoqCghFbnZFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIl4KC0UyYlNldHRpbmdzEhUKDXRyYWZmaWNfdG9rZW4YASABKAkSEgoKYXV0b19wYXVzZRgCIAEoCBITCgthdXRvX3Jlc3VtZRgDIAEoCBIPCgdsaWZlX21zGAQgASgNIioKC0NsYWltRWdyZXNzEg0KBWFsbG93GAEgAygJEgwKBGRlbnkYAiADKAkiaAoOQ2xhaW1lZFNhbmRib3gSCgoCaWQYASABKAkSDAoEcG9vbBgCIAEoCRIVCg1jbGFpbWVkX2F0X21zGAMgASgBEhEKCWlzX3BhdXNlZBgEIAEoCBISCgp0b2tlbl9uYW1lGAUgASgJIsMBCg5TYW5kYm94RGV0YWlscxItCgdzYW5kYm94GAEgASgLMhwuaHlwZXJjb3JlLnYxLkNsYWltZWRTYW5kYm94Ei0KCHNldHRpbmdzGAIgASgLMhsuaHlwZXJjb3JlLnYxLkNsYWltU2V0dGluZ3MSFQoNZXhwaXJlc19hdF9tcxgDIAEoARISCgptaWxsaV9jcHVzGAQgASgNEhQKDG1lbW9yeV9ieXRlcxgFIAEoARISCgpkaXNrX2J5dGVzGAYgASgBIsQBChRMaXN0U2FuZGJveGVzUmVxdWVzdBIrCgZjbGllbnQYASABKAsyGy5oeXBlcmNvcmUudjEuU2FuZGJveENsaWVudBIKCgJpZBgCIAEoCRJCCghtZXRhZGF0YRgDIAMoCzIwLmh5cGVyY29yZS52MS5MaXN0U2FuZGJveGVzUmVxdWVzdC5NZXRhZGF0YUVudHJ5Gi8KDU1ldGFkYXRhRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASJIChVMaXN0U2FuZGJveGVzUmVzcG9uc2USLwoJc2FuZGJveGVzGAEgAygLMhwuaHlwZXJjb3JlLnYxLkNsYWltZWRTYW5kYm94IkgKDVNhbmRib3hUYXJnZXQSKwoGY2xpZW50GAEgASgLMhsuaHlwZXJjb3JlLnYxLlNhbmRib3hDbGllbnQSCgoCaWQYAiABKAkiSwoLU2FuZGJveExpZmUSKwoGdGFyZ2V0GAEgASgLMhsuaHlwZXJjb3JlLnYxLlNhbmRib3hUYXJnZXQSDwoHbGlmZV9tcxgCIAEoDSIjCg1TYW5kYm94Q2hhbmdlEhIKCmlzX2NoYW5nZWQYASABKAgiRQoWTWVhc3VyZVNhbmRib3hSZXNwb25zZRIrCgZzYW1wbGUYASABKAsyGy5oeXBlcmNvcmUudjEuU2FuZGJveFNhbXBsZSKWAQoNU2FuZGJveFNhbXBsZRINCgVhdF9tcxgBIAEoARIXCg91c2VkX21pbGxpX2NwdXMYAiABKAESFAoMbWVtb3J5X2J5dGVzGAMgASgBEhQKDGNhY2hlZF9ieXRlcxgEIAEoARIXCg9kaXNrX3VzZWRfYnl0ZXMYBSABKAESGAoQZGlza190b3RhbF9ieXRlcxgGIAEoASIXChVEZWxldGVTYW5kYm94UmVzcG9uc2UiuwEKElNhbmRib3hTdGVwUmVxdWVzdBI3CgVzdGFydBgBIAEoCzImLmh5cGVyY29yZS52MS5TYW5kYm94U3RlcFJlcXVlc3QuU3RhcnRIABIOCgRkYXRhGAIgASgMSAASDQoDZW5kGAMgASgISAAaQgoFU3RhcnQSKwoGdGFyZ2V0GAEgASgLMhsuaHlwZXJjb3JlLnYxLlNhbmRib3hUYXJnZXQSDAoEanNvbhgCIAEoCUIJCgdyZXF1ZXN0IjQKE1NhbmRib3hTdGVwUmVzcG9uc2USDAoEa2luZBgBIAEoCRIPCgdwYXlsb2FkGAIgASgMIjwKD0NyZWF0ZVZtUmVxdWVzdBIUCgxyZXN0b3JlX3Bvb2wYASABKAkSEwoLdHRsX3NlY29uZHMYAiABKA0iHgoQQ3JlYXRlVm1SZXNwb25zZRIKCgJpZBgBIAEoCSJQChRDcmVhdGVWbUdyb3VwUmVxdWVzdBINCgVjb3VudBgBIAEoDRIUCgxyZXN0b3JlX3Bvb2wYAiABKAkSEwoLdHRsX3NlY29uZHMYAyABKA0iLAoGVm1MaXN0EgsKA2lkcxgBIAMoCRIVCg1taXNzaW5nX25vZGVzGAIgAygJIhkKCVZtQ29tbWFuZBIMCgRhcmd2GAEgAygJIkQKD1ZtQ29tbWFuZFJlc3VsdBIOCgZzdGRvdXQYASABKAwSDgoGc3RkZXJyGAIgASgMEhEKCWV4aXRfY29kZRgDIAEoDTLkBQoOU2FuZGJveFNlcnZpY2USSAoFQ2xhaW0SIS5oeXBlcmNvcmUudjEuQ2xhaW1TYW5kYm94UmVxdWVzdBocLmh5cGVyY29yZS52MS5DbGFpbWVkU2FuZGJveBJPCgRMaXN0EiIuaHlwZXJjb3JlLnYxLkxpc3RTYW5kYm94ZXNSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkxpc3RTYW5kYm94ZXNSZXNwb25zZRJACgNHZXQSGy5oeXBlcmNvcmUudjEuU2FuZGJveFRhcmdldBocLmh5cGVyY29yZS52MS5TYW5kYm94RGV0YWlscxJCCgVFbnRlchIbLmh5cGVyY29yZS52MS5TYW5kYm94VGFyZ2V0GhwuaHlwZXJjb3JlLnYxLlNhbmRib3hEZXRhaWxzEkEKBVBhdXNlEhsuaHlwZXJjb3JlLnYxLlNhbmRib3hUYXJnZXQaGy5oeXBlcmNvcmUudjEuU2FuZGJveENoYW5nZRJACgZSZXN1bWUSGS5oeXBlcmNvcmUudjEuU2FuZGJveExpZmUaGy5oeXBlcmNvcmUudjEuU2FuZGJveENoYW5nZRJBCgdTZXRMaWZlEhkuaHlwZXJjb3JlLnYxLlNhbmRib3hMaWZlGhsuaHlwZXJjb3JlLnYxLlNhbmRib3hDaGFuZ2USTAoHTWVhc3VyZRIbLmh5cGVyY29yZS52MS5TYW5kYm94VGFyZ2V0GiQuaHlwZXJjb3JlLnYxLk1lYXN1cmVTYW5kYm94UmVzcG9uc2USSgoGRGVsZXRlEhsuaHlwZXJjb3JlLnYxLlNhbmRib3hUYXJnZXQaIy5oeXBlcmNvcmUudjEuRGVsZXRlU2FuZGJveFJlc3BvbnNlEk8KBFN0ZXASIC5oeXBlcmNvcmUudjEuU2FuZGJveFN0ZXBSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLlNhbmRib3hTdGVwUmVzcG9uc2UoATABYgZwcm90bzM");
 
 /**
  * The client on whose behalf a node calls.
@@ -211,11 +211,11 @@ export type ClaimedSandbox = Message<"hypercore.v1.ClaimedSandbox"> & {
   isPaused: boolean;
 
   /**
-   * Names of the API tokens for which the sandbox has access tokens.
+   * Name of the API token that has claimed the sandbox.
    *
-   * @generated from field: repeated string token_names = 5;
+   * @generated from field: string token_name = 5;
    */
-  tokenNames: string[];
+  tokenName: string;
 };
 
 /**
@@ -338,6 +338,112 @@ export const SandboxTargetSchema: GenMessage<SandboxTarget> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_sandbox, 9);
 
 /**
+ * @generated from message hypercore.v1.SandboxLife
+ */
+export type SandboxLife = Message<"hypercore.v1.SandboxLife"> & {
+  /**
+   * @generated from field: hypercore.v1.SandboxTarget target = 1;
+   */
+  target?: SandboxTarget | undefined;
+
+  /**
+   * Time from now to the deadline, in milliseconds.
+   *
+   * @generated from field: uint32 life_ms = 2;
+   */
+  lifeMs: number;
+};
+
+/**
+ * Describes the message hypercore.v1.SandboxLife.
+ * Use `create(SandboxLifeSchema)` to create a new message.
+ */
+export const SandboxLifeSchema: GenMessage<SandboxLife> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_sandbox, 10);
+
+/**
+ * @generated from message hypercore.v1.SandboxChange
+ */
+export type SandboxChange = Message<"hypercore.v1.SandboxChange"> & {
+  /**
+   * False if the sandbox was in the wanted state already.
+   *
+   * @generated from field: bool is_changed = 1;
+   */
+  isChanged: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.SandboxChange.
+ * Use `create(SandboxChangeSchema)` to create a new message.
+ */
+export const SandboxChangeSchema: GenMessage<SandboxChange> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_sandbox, 11);
+
+/**
+ * @generated from message hypercore.v1.MeasureSandboxResponse
+ */
+export type MeasureSandboxResponse = Message<"hypercore.v1.MeasureSandboxResponse"> & {
+  /**
+   * Absent while the sandbox is paused.
+   *
+   * @generated from field: hypercore.v1.SandboxSample sample = 1;
+   */
+  sample?: SandboxSample | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.MeasureSandboxResponse.
+ * Use `create(MeasureSandboxResponseSchema)` to create a new message.
+ */
+export const MeasureSandboxResponseSchema: GenMessage<MeasureSandboxResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_sandbox, 12);
+
+/**
+ * @generated from message hypercore.v1.SandboxSample
+ */
+export type SandboxSample = Message<"hypercore.v1.SandboxSample"> & {
+  /**
+   * @generated from field: double at_ms = 1;
+   */
+  atMs: number;
+
+  /**
+   * CPU time for each unit of elapsed time, in thousandths of a vCPU.
+   *
+   * @generated from field: double used_milli_cpus = 2;
+   */
+  usedMilliCpus: number;
+
+  /**
+   * @generated from field: double memory_bytes = 3;
+   */
+  memoryBytes: number;
+
+  /**
+   * @generated from field: double cached_bytes = 4;
+   */
+  cachedBytes: number;
+
+  /**
+   * @generated from field: double disk_used_bytes = 5;
+   */
+  diskUsedBytes: number;
+
+  /**
+   * @generated from field: double disk_total_bytes = 6;
+   */
+  diskTotalBytes: number;
+};
+
+/**
+ * Describes the message hypercore.v1.SandboxSample.
+ * Use `create(SandboxSampleSchema)` to create a new message.
+ */
+export const SandboxSampleSchema: GenMessage<SandboxSample> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_sandbox, 13);
+
+/**
  * @generated from message hypercore.v1.DeleteSandboxResponse
  */
 export type DeleteSandboxResponse = Message<"hypercore.v1.DeleteSandboxResponse"> & {
@@ -348,7 +454,7 @@ export type DeleteSandboxResponse = Message<"hypercore.v1.DeleteSandboxResponse"
  * Use `create(DeleteSandboxResponseSchema)` to create a new message.
  */
 export const DeleteSandboxResponseSchema: GenMessage<DeleteSandboxResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 10);
+  messageDesc(file_hypercore_v1_sandbox, 14);
 
 /**
  * @generated from message hypercore.v1.SandboxStepRequest
@@ -385,7 +491,7 @@ export type SandboxStepRequest = Message<"hypercore.v1.SandboxStepRequest"> & {
  * Use `create(SandboxStepRequestSchema)` to create a new message.
  */
 export const SandboxStepRequestSchema: GenMessage<SandboxStepRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 11);
+  messageDesc(file_hypercore_v1_sandbox, 15);
 
 /**
  * @generated from message hypercore.v1.SandboxStepRequest.Start
@@ -409,7 +515,7 @@ export type SandboxStepRequest_Start = Message<"hypercore.v1.SandboxStepRequest.
  * Use `create(SandboxStepRequest_StartSchema)` to create a new message.
  */
 export const SandboxStepRequest_StartSchema: GenMessage<SandboxStepRequest_Start> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 11, 0);
+  messageDesc(file_hypercore_v1_sandbox, 15, 0);
 
 /**
  * A frame of the helper, whose content nobody has checked.
@@ -433,7 +539,7 @@ export type SandboxStepResponse = Message<"hypercore.v1.SandboxStepResponse"> & 
  * Use `create(SandboxStepResponseSchema)` to create a new message.
  */
 export const SandboxStepResponseSchema: GenMessage<SandboxStepResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 12);
+  messageDesc(file_hypercore_v1_sandbox, 16);
 
 /**
  * @generated from message hypercore.v1.CreateVmRequest
@@ -459,7 +565,7 @@ export type CreateVmRequest = Message<"hypercore.v1.CreateVmRequest"> & {
  * Use `create(CreateVmRequestSchema)` to create a new message.
  */
 export const CreateVmRequestSchema: GenMessage<CreateVmRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 13);
+  messageDesc(file_hypercore_v1_sandbox, 17);
 
 /**
  * @generated from message hypercore.v1.CreateVmResponse
@@ -476,7 +582,7 @@ export type CreateVmResponse = Message<"hypercore.v1.CreateVmResponse"> & {
  * Use `create(CreateVmResponseSchema)` to create a new message.
  */
 export const CreateVmResponseSchema: GenMessage<CreateVmResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 14);
+  messageDesc(file_hypercore_v1_sandbox, 18);
 
 /**
  * @generated from message hypercore.v1.CreateVmGroupRequest
@@ -509,7 +615,7 @@ export type CreateVmGroupRequest = Message<"hypercore.v1.CreateVmGroupRequest"> 
  * Use `create(CreateVmGroupRequestSchema)` to create a new message.
  */
 export const CreateVmGroupRequestSchema: GenMessage<CreateVmGroupRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 15);
+  messageDesc(file_hypercore_v1_sandbox, 19);
 
 /**
  * @generated from message hypercore.v1.VmList
@@ -533,7 +639,7 @@ export type VmList = Message<"hypercore.v1.VmList"> & {
  * Use `create(VmListSchema)` to create a new message.
  */
 export const VmListSchema: GenMessage<VmList> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 16);
+  messageDesc(file_hypercore_v1_sandbox, 20);
 
 /**
  * @generated from message hypercore.v1.VmCommand
@@ -552,7 +658,7 @@ export type VmCommand = Message<"hypercore.v1.VmCommand"> & {
  * Use `create(VmCommandSchema)` to create a new message.
  */
 export const VmCommandSchema: GenMessage<VmCommand> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 17);
+  messageDesc(file_hypercore_v1_sandbox, 21);
 
 /**
  * @generated from message hypercore.v1.VmCommandResult
@@ -581,7 +687,7 @@ export type VmCommandResult = Message<"hypercore.v1.VmCommandResult"> & {
  * Use `create(VmCommandResultSchema)` to create a new message.
  */
 export const VmCommandResultSchema: GenMessage<VmCommandResult> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_sandbox, 18);
+  messageDesc(file_hypercore_v1_sandbox, 22);
 
 /**
  * The sandboxes of one node. Only between nodes. Implemented in agent/sandboxes/calls/node_sandboxes.ts.
@@ -624,6 +730,44 @@ export const SandboxService: GenService<{
     methodKind: "unary";
     input: typeof SandboxTargetSchema;
     output: typeof SandboxDetailsSchema;
+  },
+  /**
+   * Stops the sandbox's processes, and keeps its files until a resume.
+   *
+   * @generated from rpc hypercore.v1.SandboxService.Pause
+   */
+  pause: {
+    methodKind: "unary";
+    input: typeof SandboxTargetSchema;
+    output: typeof SandboxChangeSchema;
+  },
+  /**
+   * Resumes a paused sandbox. Of one that runs, it only extends the life.
+   *
+   * @generated from rpc hypercore.v1.SandboxService.Resume
+   */
+  resume: {
+    methodKind: "unary";
+    input: typeof SandboxLifeSchema;
+    output: typeof SandboxChangeSchema;
+  },
+  /**
+   * Moves the deadline, also to an earlier time.
+   *
+   * @generated from rpc hypercore.v1.SandboxService.SetLife
+   */
+  setLife: {
+    methodKind: "unary";
+    input: typeof SandboxLifeSchema;
+    output: typeof SandboxChangeSchema;
+  },
+  /**
+   * @generated from rpc hypercore.v1.SandboxService.Measure
+   */
+  measure: {
+    methodKind: "unary";
+    input: typeof SandboxTargetSchema;
+    output: typeof MeasureSandboxResponseSchema;
   },
   /**
    * @generated from rpc hypercore.v1.SandboxService.Delete
