@@ -173,6 +173,6 @@ export class NodeSandboxes implements SandboxNode {
 }
 
 /** Reports whether a client's scope includes a pool, and thus the pool's sandboxes. */
-export function covers(client: Client | undefined, pool: string): boolean {
+export function covers(client: Pick<Client, "scope"> | undefined, pool: string): boolean {
   return client !== undefined && (client.scope === undefined || scopeCovers(client.scope, pool));
 }
