@@ -62,7 +62,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
 const SUBSYSTEMS: Record<string, readonly string[]> = {
   node: [],
   api: [],
-  sandboxes: ["calls", "pools", "egress"],
+  sandboxes: ["previews", "calls", "pools", "egress"],
   operations: [
     "monitoring",
     "history",

@@ -17,13 +17,14 @@ import type { DesiredState } from "../apps/desired_state.ts";
 import type { Calls } from "../calls/mod.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";
 import { eventMetrics, type MetricsPart } from "../rpc/metrics.ts";
-import type { ClusterSandboxes } from "../sandboxes/mod.ts";
+import type { ClusterSandboxes, E2bEndpoint } from "../sandboxes/mod.ts";
 import type { SchedulingSubsystem } from "../scheduling/mod.ts";
 import type { NodeContext } from "../subsystem.ts";
 import { AuditLog } from "./audit/audit_log.ts";
 import { serveAudit } from "./audit/mod.ts";
 import { recordPeerCalls } from "./audit/record_calls.ts";
 import { AccessTokens, e2bApp, isE2bRequest } from "./e2b/mod.ts";
+import { listenForE2b } from "./e2b/listener.ts";
 import { CommandOutputs } from "./http/command_outputs.ts";
 import { BrowserSessions, LoginCodes, SessionList } from "./http/logins.ts";
 import { httpApp } from "./http/mod.ts";
@@ -94,6 +95,7 @@ export interface ApiOptions {
   /** Handles the requests of the plain HTTP API. */
   calls: Calls;
   sandboxes: ClusterSandboxes;
+  e2bEndpoint: E2bEndpoint;
   desired: DesiredState;
   audit: AuditLog;
   ballast: Pick<Ballast, "makeSpace" | "requireSpace">;
@@ -208,6 +210,9 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
       onRefused,
       log,
     }),
+  );
+  stack.use(
+    await listenForE2b(node, { app: e2bApp({ ...e2b, isPublic: true }), endpoint: options.e2bEndpoint }),
   );
   // Cancel all calls at shutdown. This is registered last and therefore runs first, so that streams end
   // before the ports close.

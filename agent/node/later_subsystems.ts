@@ -13,6 +13,7 @@ import { type OwnRoutes, type RouteUpdate, withoutCluster } from "../cluster/cor
 import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
 import type { NetworkSubsystem } from "../network/mod.ts";
 import type { Apps } from "../apps/mod.ts";
+import type { Previews } from "../sandboxes/mod.ts";
 import type { SchedulingSubsystem } from "../scheduling/mod.ts";
 import { mayNeedLease } from "../scheduling/workers/single_workers.ts";
 import type { StorageOptions, StorageSubsystem } from "../storage/mod.ts";
@@ -62,6 +63,7 @@ export class LaterSubsystems {
   scopeRoom?: StorageSubsystem["scopeDisks"];
   #workers?: SchedulingSubsystem["workers"];
   discovery?: PrivateNetworks;
+  previews?: Pick<Previews, "takeChanges">;
   api?: Promise<Api>;
   /** The tags that the API adds to this node's published state once it listens. */
   apiTags: Api["tags"] = {};
@@ -134,10 +136,11 @@ export class LaterSubsystems {
     await untilAborted(this.joined.promise, signal);
     await this.#workers?.require(workload, signal);
   };
-  readonly routes = (own: OwnRoutes): RouteUpdate => ({
-    ...(this.cluster?.routes(own) ?? withoutCluster(own)),
-    isInternal: !this.isServing,
-  });
+  readonly routes = (own: OwnRoutes): RouteUpdate => {
+    const update = this.cluster?.routes(own) ?? withoutCluster(own);
+    const changes = new Map([...update.changes, ...this.previews?.takeChanges() ?? []]);
+    return { ...update, changes, isInternal: !this.isServing };
+  };
 }
 
 /**

@@ -33,7 +33,7 @@ import { openHostPorts, openNetwork, openPrivateNetworks } from "../network/mod.
 import { openOperations } from "../operations/mod.ts";
 import type { Proxy } from "../proxy/types.ts";
 import type { Feature } from "../rpc/mod.ts";
-import { adoptSandboxes, openPools, openSandboxCalls, type Pools } from "../sandboxes/mod.ts";
+import { adoptSandboxes, openPools, openSandboxCalls, type Pools, Previews } from "../sandboxes/mod.ts";
 import { ownCandidate } from "../scheduling/placement/mod.ts";
 import type { NodeBeacon } from "../trust/beacon/node_beacon.ts";
 import type { Candidate } from "../trust/policy/candidates.ts";
@@ -241,6 +241,7 @@ export async function startNode(
     openPools(node, { ...machine, cluster, manager, placement, records: desired.pools, adopted }),
   );
   const { clusterSandboxes } = stack.add(openSandboxCalls(node, { ...machine, cluster, pools, desired }));
+  const previews = later.previews = stack.add(new Previews(node, { cluster, pools, proxy, manager }));
   const operations = openOperations(node, {
     ...machine,
     cluster,
@@ -314,6 +315,7 @@ export async function startNode(
     cluster,
     calls,
     sandboxes: clusterSandboxes,
+    e2bEndpoint: previews.endpoint,
     desired,
     tokens,
     audit,

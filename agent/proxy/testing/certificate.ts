@@ -2,6 +2,7 @@
 export async function writeCertificate(
   dir: string,
   name: string,
+  altNames = "DNS:*.test,DNS:localhost,IP:127.0.0.1",
 ): Promise<{ certFile: string; keyFile: string }> {
   const certFile = `${dir}/cert.pem`;
   const keyFile = `${dir}/key.pem`;
@@ -18,7 +19,7 @@ export async function writeCertificate(
         "-days",
         "2",
       ],
-      ...["-subj", `/CN=${name}`, "-addext", "subjectAltName=DNS:*.test,DNS:localhost,IP:127.0.0.1"],
+      ...["-subj", `/CN=${name}`, "-addext", `subjectAltName=${altNames}`],
       ...[
         "-addext",
         "basicConstraints=critical,CA:FALSE",
