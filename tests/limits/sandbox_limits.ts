@@ -4,12 +4,14 @@ import { MAX_FORWARDED_CALLS } from "../../agent/sandboxes/calls/cluster_sandbox
 import { MAX_FILE_BYTES } from "../../runtime/contract/file_access.ts";
 import { MAX_CALLS } from "../../runtime/sandbox/connection.ts";
 import { MAX_REQUEST_BYTES } from "../../runtime/sandbox/frames.ts";
+import { MAX_RELAYED } from "../../runtime/sandbox/program/relay.ts";
 import type { Limit } from "./limit.ts";
 
 export const SANDBOX_LIMITS: Limit[] = [
   { what: "sandboxes in a group", value: MAX_GROUP_SIZE },
   { what: "open commands and file transfers", value: MAX_CALLS },
   { what: "open calls through one node to the sandboxes of one other node", value: MAX_FORWARDED_CALLS },
+  { what: "open connections of previews", value: MAX_RELAYED },
   { what: "a command's arguments", value: MAX_REQUEST_BYTES, unit: "bytes" },
   {
     what: "a command's `stderr`, and its `stdout` without a stream",
