@@ -39,6 +39,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "gossip/net/unauthenticated_connections.ts",
     "gossip/regexp.ts",
     "runtime/access/private_address.ts",
+    "runtime/contract/relay.ts",
     "runtime/network/subnet.ts",
   ],
   "agent/api/dashboard": [

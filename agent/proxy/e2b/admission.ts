@@ -5,7 +5,7 @@ import { HttpError } from "../http_error.ts";
 import { HTTPS_PORT } from "../limits.ts";
 import type { ChosenRoute } from "../routing/replica_set.ts";
 import type { RouteTable } from "../routing/route_table.ts";
-import type { Admission, RuledRequest } from "../rules/admission.ts";
+import type { Admission, RuledRequest } from "../rules/ruled_request.ts";
 import { replacing } from "../rules/header_rules.ts";
 import type { Header } from "../rules/path_rule.ts";
 import { pausedSandbox, unknownSandbox } from "./errors.ts";

@@ -2,54 +2,17 @@ import type { WorkerContext } from "../context.ts";
 import { admitE2b } from "../e2b/admission.ts";
 import { isE2bHost } from "../e2b/hosts.ts";
 import { HttpError, rerouted } from "../http_error.ts";
-import type { Authority } from "../routing/authority.ts";
-import type { ChosenRoute } from "../routing/replica_set.ts";
 import { outageOf, routeOf, type Target, unavailable } from "../routing/route_table.ts";
-import { containsNetwork, type PossibleClient } from "./clients.ts";
+import { containsNetwork } from "./clients.ts";
 import { corsHeaders } from "./cors.ts";
-import { type HeaderEdits, type RequestEdits, requestEdits, responseEdits } from "./header_rules.ts";
+import { type HeaderEdits, requestEdits, responseEdits } from "./header_rules.ts";
 import type { HostRules, RuleMatch } from "./host_rules.ts";
 import { normalPath } from "./path.ts";
 import { stripPrefix } from "./path_rule.ts";
 import { redirectOf } from "./redirects.ts";
+import type { Admission, RuledRequest } from "./ruled_request.ts";
 
-/** A request for a host name that has path rules instead of a direct route. */
-export interface RuledRequest {
-  hostPort: number;
-  authority: Authority;
-  method: string;
-  scheme: "http" | "https";
-  /** Value of the Host header. */
-  host: string;
-  /** Path and query as the client has sent them, one character per byte. */
-  target: string;
-  /**
-   * The request's client, followed by any other addresses that the request might really come from, for
-   * example if its forwarding headers could be forged. An IP allowlist must admit all of them.
-   */
-  clients: readonly PossibleClient[];
-  /**
-   * Returns the value of a header by lower-case name, with repeated headers joined by commas. Empty if the
-   * header is absent.
-   */
-  header(name: string): string;
-  /** Whether another node has forwarded the request, which happens only to previews. */
-  isForwarded?: boolean;
-}
-
-/** How to forward a request that has passed the host name's rules. */
-export interface Admission {
-  route: ChosenRoute;
-  /**
-   * Returns the route that the request would get now. Returns undefined if there is none, or if the rules
-   * have changed since the request passed them.
-   */
-  currentRoute(): ChosenRoute | undefined;
-  /** The request target to forward: the result of `HostRules.forwardedPath`, plus the query. */
-  target: string;
-  requestEdits?: RequestEdits;
-  responseEdits?: HeaderEdits;
-}
+export type { Admission };
 
 const UNKNOWN_CLIENT =
   "the address of a forwarded request cannot be checked: the cluster's setting trusted-proxy is quarantined, or has not reached this node yet";
