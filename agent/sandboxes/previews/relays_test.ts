@@ -23,14 +23,14 @@ function scene({ autoResume = false } = {}) {
   const relays = new Relays(fake<RelaysOptions>({
     sleeping: {
       hold: (address: string, onRequest: () => void) =>
-        record(`hold ${address}`).then(() => void held.set(address, onRequest)),
+        record(`hold ${address}`).then(() => (held.set(address, onRequest), {})),
       release: (address: string, to = address) => record(`release ${address} ${to}`),
       refuse: (address: string) => record(`refuse ${address}`),
     },
     helpers: {
       of: () => ({ openRelay: () => state.answers ? record("open") : Promise.reject(new Error("silent")) }),
     },
-    sandboxes: { resume: () => record("resume") },
+    sandboxes: { resume: () => record("resume").then(() => true) },
     log: recordingLog(),
   }));
   return {

@@ -110,7 +110,8 @@ for (const runtime of ["runc", "vm"]) {
           assert.match(await curl("api", { path, key: token }), /501$/);
         }
         assert.match(await front.ok("audit"), new RegExp(`${VISITOR}.*e2b POST`));
-        const { host, port } = e2bEndpoint(JSON.parse(await front.ok("node", "info", "--json")).id).address;
+        const { host, port } =
+          e2bEndpoint(JSON.parse(await front.ok("node", "info", "--json")).nodeId).address;
         assert.match(
           await front.curl("-H", `x-api-key: ${token}`, `http://${host}:${port}/sandboxes`),
           /only the node's proxy/,
