@@ -124,7 +124,7 @@ Deno.test({
     await assert.rejects(commands.run("true"), /it is paused/);
     assert.deepEqual(await sandbox.getMetrics(), []);
     await sandbox.connect();
-    assert.equal((await sandbox.getMetrics())[0].memTotal, 16 << 20);
+    assert.equal((await sandbox.getMetrics())[0].memTotal, (await sandbox.getInfo()).memoryMB << 20);
     const lifecycle = { onTimeout: "pause", autoResume: true } as const;
     const lazy = await Sandbox.create({ ...acme, lifecycle });
     await lazy.setTimeout(1);
