@@ -141,6 +141,32 @@ Deno.test("an adopted workload gets the current network rules", async () => {
   assert.deepEqual((await engine.get(id)).networkRules, { ingressPorts: [{ from: 80, to: 80 }] });
 });
 
+Deno.test("a claim tightens the policy's rules, also after the policy changes or the agent restarts", async () => {
+  const engine = new MemoryEngine();
+  const claimed = { egress: [{ cidr: "192.0.2.0/24", protocol: "any" as const }], egressDomains: [] };
+  const before = await setUp(egress("192.0.2.7"), { engine });
+  const workload = await before.manager.spawn(request());
+  await before.manager.restrictEgress(workload, claimed);
+  const { networkRules } = await engine.get(workload.id);
+  assert.deepEqual(networkRules?.egress, [{ cidr: "192.0.2.7/32", protocol: "any" }]);
+  await before.manager[Symbol.asyncDispose]();
+  const { manager } = await setUp(undefined, { engine });
+  await using _manager = manager;
+  manager.applyNetworkPolicies({ isFirst: true });
+  await settle();
+  assert.deepEqual((await engine.get(workload.id)).networkRules, { ...claimed, claimed });
+});
+
+Deno.test("a claim's restriction fails unless it is in force", async () => {
+  const { manager, engine } = await setUp(undefined);
+  await using _manager = manager;
+  const workload = await manager.spawn(request());
+  engine.failNext("setNetworkRules", new Error("nft is gone"));
+  await assert.rejects(manager.restrictEgress(workload, { egress: [] }), /nft is gone/);
+  await manager.stop(workload.id);
+  await assert.rejects(manager.restrictEgress(workload, { egress: [] }), { code: "unavailable" });
+});
+
 Deno.test("a failure to set network rules stops no workload", async () => {
   const { manager, engine, store } = await setUp({});
   await using _manager = manager;
