@@ -1,17 +1,22 @@
 /** Carries any call of a helper between nodes, in the RPC `Step`. The calling node checks the helper's answers. */
 
 import type { MessageInitShape } from "@bufbuild/protobuf";
-import type { SandboxStepRequestSchema } from "../../../proto/gen/hypercore/v1/sandbox_pb.ts";
+import type {
+  SandboxStepRequestSchema,
+  SandboxTarget,
+  SandboxTargetSchema,
+} from "../../../proto/gen/hypercore/v1/sandbox_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Request } from "../../../runtime/sandbox/calls.ts";
 import type { Channel, Part } from "../../../runtime/sandbox/reply.ts";
 import { type StepOptions, Steps } from "../../../runtime/sandbox/steps.ts";
 import { takeStart } from "../../rpc/first_message.ts";
-import type { Target } from "./node_sandboxes.ts";
+
+type Target = MessageInitShape<typeof SandboxTargetSchema>;
 
 export type StepRequest = {
   request:
-    | { case: "start"; value: { target?: Target; json: string } }
+    | { case: "start"; value: { target?: SandboxTarget; json: string } }
     | { case: "data"; value: Uint8Array }
     | { case: "end" | undefined };
 };
@@ -63,7 +68,11 @@ export function forward(
 /** Serves a call that {@linkcode forward} has sent. */
 export async function* serveForwarded(
   requests: AsyncIterable<StepRequest>,
-  open: (target: Target | undefined, request: Request, data: AsyncIterable<Uint8Array>) => Promise<Channel>,
+  open: (
+    target: SandboxTarget | undefined,
+    request: Request,
+    data: AsyncIterable<Uint8Array>,
+  ) => Promise<Channel>,
 ): AsyncGenerator<Part> {
   const { start: { target, json }, rest } = await takeStart(requests, { action: "enter a sandbox" });
   async function* data(): AsyncGenerator<Uint8Array> {
