@@ -7,7 +7,7 @@ import { setting } from "../support/setting.ts";
 import { call, CLUSTER_SERVICE, type Row } from "./row.ts";
 
 /** Default numbers of turns, and of other containers on the node; overridden by ROUNDS and WORKLOADS. */
-const [ROUNDS, WORKLOADS] = [5, 50];
+const [ROUNDS, WORKLOADS] = [3, 50];
 const CYCLES_PER_TURN = 8;
 /** Number of concurrent starts, as in the refill of a pool. */
 const LANES = 4;
@@ -61,28 +61,28 @@ export async function measureCost(): Promise<Row[]> {
   return [
     {
       title: "CPU time of a container's creation and removal",
-      ownMs: plainMs,
+      own: plainMs,
       peer: EARLIER,
-      peerMs,
+      other: peerMs,
       target: 0.5,
     },
     {
       title: "control: containerd, its shim and runc alone",
-      ownMs: bareMs,
+      own: bareMs,
       peer: `${EARLIER}, whole`,
-      peerMs,
+      other: peerMs,
     },
     {
       title: `CPU time with a disk and \`internet-only\`, ${LANES} at once`,
-      ownMs: refill[0],
+      own: refill[0],
       peer: EARLIER,
-      peerMs: refill[1],
+      other: refill[1],
     },
     {
       title: "CPU time with a life of over a minute",
-      ownMs: [(ownFirstMs + ownLastMs) / workloads],
+      own: [(ownFirstMs + ownLastMs) / workloads],
       peer: EARLIER,
-      peerMs: [(earlierFirstMs + earlierLastMs) / workloads],
+      other: [(earlierFirstMs + earlierLastMs) / workloads],
     },
   ];
 }

@@ -1,13 +1,18 @@
-/** Measures sandboxes against their targets: the steps beside Docker's API, and the CPU time beside an earlier build. */
+/** Measures sandboxes against their targets: the steps beside Docker's API, E2B's SDK, and the CPU time beside an earlier build. */
 
 import { programOf } from "../features/systems.ts";
 import { machineFacts } from "../support/agent.ts";
 import { median } from "../support/stats.ts";
 import { measureCost } from "./cost.ts";
+import { measureE2b } from "./e2b.ts";
 import type { Row } from "./row.ts";
 import { measureSteps } from "./steps.ts";
 
-const PARTS: Record<string, () => Promise<Row[]>> = { steps: measureSteps, cost: measureCost };
+const PARTS: Record<string, () => Promise<Row[]>> = {
+  steps: measureSteps,
+  e2b: measureE2b,
+  cost: measureCost,
+};
 
 /** Measures all parts, or those that $ROWS lists with commas. Returns Markdown. Throws for an unknown part. */
 export async function sandboxesBench(): Promise<string> {
@@ -20,7 +25,7 @@ export async function sandboxesBench(): Promise<string> {
   const lines = [
     machineFacts(),
     "",
-    "| median | ms | compared with | ms | ratio | target |",
+    "| median, ms | | compared with | | ratio | target |",
     `|${"---|".repeat(6)}`,
   ];
   for (const name of names) {
@@ -31,16 +36,16 @@ export async function sandboxesBench(): Promise<string> {
   return lines.join("\n");
 }
 
-function lineOf({ title, ownMs, peer, peerMs, target }: Row): string {
-  const ratio = median(ownMs) / median(peerMs);
+function lineOf({ title, own, peer, other, target }: Row): string {
+  const ratio = median(own) / median(other);
   const verdict = target === undefined ? "" : `≤ ${target}: ${ratio <= target ? "met" : "**missed**"}`;
   const rounded = (value: number, digits: number) =>
     value.toLocaleString("en-US", { maximumSignificantDigits: digits });
   const cells = [
     title,
-    rounded(median(ownMs), 3),
+    rounded(median(own), 3),
     peer,
-    rounded(median(peerMs), 3),
+    rounded(median(other), 3),
     rounded(ratio, 2),
     verdict,
   ];

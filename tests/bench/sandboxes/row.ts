@@ -2,13 +2,13 @@ import type { LiveAgent } from "../../e2e/support/live_agent.ts";
 
 export const CLUSTER_SERVICE = "cluster.services.api.ClusterService";
 
-/** A comparison, with one value of each side for each turn. */
+/** A comparison, with one value of each side for each turn. Values are milliseconds, unless the title has a unit. */
 export interface Row {
   title: string;
-  ownMs: number[];
+  own: number[];
   /** What the row is compared with. */
   peer: string;
-  peerMs: number[];
+  other: number[];
   /** The greatest ratio that meets the target. */
   target?: number;
 }

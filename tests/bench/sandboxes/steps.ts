@@ -1,17 +1,17 @@
 /** The response times of a sandbox's steps on an idle node. steps_inside.ts makes the calls. */
 
 import type { LiveAgent } from "../../e2e/support/live_agent.ts";
-import { until } from "../../support/until.ts";
 import { startSystem } from "../features/systems.ts";
 import { measureInside } from "../support/agent.ts";
 import { setting } from "../support/setting.ts";
-import { call, CLUSTER_SERVICE, type Row } from "./row.ts";
-import type { Task, Times } from "./steps_inside.ts";
+import { fillPool, type Pool } from "./pool.ts";
+import type { Row } from "./row.ts";
+import type { Task } from "./steps_inside.ts";
+import type { Times } from "./turns.ts";
 
 /** Default numbers of turns, and of simultaneous claims; overridden by ROUNDS and CLAIMS. */
-const [ROUNDS, CLAIMS] = [15, 100];
+const [ROUNDS, CLAIMS] = [11, 100];
 const POOL_SIZE = 4;
-const FILL_DEADLINE_MS = 600_000;
 const SCRIPT = new URL("steps_inside.ts", import.meta.url);
 const STEPS = [
   { step: "create", title: "get a running sandbox", target: 0.02 },
@@ -20,13 +20,6 @@ const STEPS = [
   { step: "read", title: "read 4 KiB", target: 1 },
   { step: "delete", title: "delete", target: 0.1 },
 ];
-
-interface Pool {
-  name: string;
-  image: string;
-  size: number;
-  diskBytes?: number;
-}
 
 /** Lets a cluster of two nodes take turns with Docker. The client calls the first node. */
 export async function measureSteps(): Promise<Row[]> {
@@ -46,50 +39,23 @@ export async function measureSteps(): Promise<Row[]> {
   await fill(far, { name: "far", size: POOL_SIZE });
   const times = await measure("steps", rounds);
   await fill(near, { name: "large", size: 1, diskBytes: 1 << 30 });
-  Object.assign(times, await measure("file", Math.ceil(rounds / 3)));
+  Object.assign(times, await measure("file", Math.ceil(rounds / 4)));
   await fill(near, { name: "many", size: claims });
   Object.assign(times, await measure("crowd", claims));
   const row = (title: string, [own, other]: [string, string], peer: string, target?: number): Row => (
-    { title, ownMs: times[own], peer, peerMs: times[other], target }
+    { title, own: times[own], peer, other: times[other], target }
   );
   return [
     ...STEPS.map(({ step, title, target }) =>
       row(title, [`near ${step}`, `docker ${step}`], "Docker", target)
     ),
     row("control: `GET /healthz`", ["control health", "docker create"], "Docker's creation"),
-    ...STEPS.map(({ step, title }) =>
-      row(`${title}, through another node`, [`far ${step}`, `docker ${step}`], "Docker")
+    ...[["refilling", "during a refill"], ["far", "through another node"]].flatMap(([side, how]) =>
+      STEPS.map(({ step, title }) => row(`${title}, ${how}`, [`${side} ${step}`, `docker ${step}`], "Docker"))
     ),
     row(`${claims} claims at once, until the last response`, ["many create", "docker crowd"], "Docker"),
     ...["write", "read"].map((step) =>
       row(`${step} 100 MiB`, [`large ${step}`, `files ${step}`], "`/files`", 1)
     ),
   ];
-}
-
-/** Creates a pool on one node, and waits until all its members are ready. Disposal removes the pool. */
-async function fillPool(
-  agent: LiveAgent,
-  { name, image, size, diskBytes = 64 << 20 }: Pool,
-): Promise<AsyncDisposable> {
-  const request = {
-    name,
-    node: agent.name,
-    image_ref: image,
-    runtime: { name: "runc" },
-    disk_bytes: diskBytes,
-  };
-  await call(agent, "hypercore.v1.PoolService/Create", {
-    size,
-    request: { ...request, cores: 1, memory: 64 },
-  });
-  await using undo = new AsyncDisposableStack();
-  undo.defer(() => call(agent, `${CLUSTER_SERVICE}/Stop`, { id: name }));
-  const line = `hypercore_pool_ready_members{pool="${name}"} ${size}\n`;
-  await until(
-    `the pool "${name}" is full`,
-    async () => (await agent.metrics()).includes(line),
-    FILL_DEADLINE_MS,
-  );
-  return undo.move();
 }

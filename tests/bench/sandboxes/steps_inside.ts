@@ -2,6 +2,7 @@
 
 import { setTimeout as delay } from "node:timers/promises";
 import { writeTar } from "../../support/tar.ts";
+import { expect, type Steps, Turns } from "./turns.ts";
 
 export interface Task {
   name: "steps" | "file" | "crowd";
@@ -11,14 +12,10 @@ export interface Task {
   dockerSocket: string;
 }
 
-/** Durations in milliseconds, by side and step, such as `docker create`. */
-export type Times = Record<string, number[]>;
-
-/** The steps of one sandbox, in their order. */
-type Steps = Record<string, () => Promise<unknown>>;
-
 /** Pause after a side's turn, in which its node completes the removal and the refill, in milliseconds. */
-const PAUSE_MS = 1_500;
+const PAUSE_MS = 1_000;
+/** Time after a claim at which its refill has begun, in milliseconds. See REFILL_DELAY_MS in agent/sandboxes/pools/mod.ts. */
+const REFILLING_MS = 110;
 const ECHO = ["echo", "hi"];
 const SMALL = new Uint8Array(4_096).fill(120);
 
@@ -30,15 +27,16 @@ const docker = caller(
   "http://docker",
   Deno.createHttpClient({ poolMaxIdlePerHost: 0, proxy: { transport: "unix", path: dockerSocket } }),
 );
-const times: Times = {};
+const turns = new Turns({ count, pauseMs: PAUSE_MS });
 
 switch (name) {
   case "steps":
-    await takeTurns({
+    await turns.take({
       near: () => sandbox("near"),
+      control: () => ({ health: () => ours("GET /healthz") }),
       docker: container,
       far: () => sandbox("far"),
-      control: () => ({ health: () => ours("GET /healthz") }),
+      refilling: () => duringRefill("near"),
     });
     break;
   case "file": {
@@ -46,7 +44,7 @@ switch (name) {
     const { id } = await ours("POST /v1/vms", { restore_pool: "large" }).then(parse);
     const request = { image_ref: image, args: ["sleep", "inf"], cores: 1, memory: 64, disk_bytes: 1 << 30 };
     await ours("POST /spawn", { ...request, name: "plain" });
-    await takeTurns({
+    await turns.take({
       large: () => transfers(`/v1/vms/${id}/files?path=/tmp/f`, data),
       files: () => transfers(`/files?id=plain&path=/tmp/f`, data),
     });
@@ -55,31 +53,13 @@ switch (name) {
   case "crowd": {
     const containers = Array.from({ length: count }, container);
     const sandboxes = Array.from({ length: count }, () => sandbox("many"));
-    await time("docker crowd", () => Promise.all(containers.map((each) => each.create())));
+    await turns.time("docker crowd", () => Promise.all(containers.map((each) => each.create())));
     for (const each of containers) await each.delete();
     await delay(PAUSE_MS);
-    await time("many create", () => Promise.all(sandboxes.map((each) => each.create())));
+    await turns.time("many create", () => Promise.all(sandboxes.map((each) => each.create())));
   }
 }
-console.log(JSON.stringify(times));
-
-/** The first turn warms up. */
-async function takeTurns(sides: Record<string, () => Steps>): Promise<void> {
-  for (let turn = 0; turn <= count; turn++) {
-    for (const [side, steps] of Object.entries(sides)) {
-      for (const [step, run] of Object.entries(steps())) {
-        await (turn === 0 ? run() : time(`${side} ${step}`, run));
-      }
-      await delay(PAUSE_MS);
-    }
-  }
-}
-
-async function time(key: string, run: () => Promise<unknown>): Promise<void> {
-  const beganMs = performance.now();
-  await run();
-  (times[key] ??= []).push(performance.now() - beganMs);
-}
+console.log(JSON.stringify(turns.times));
 
 function sandbox(pool: string): Steps {
   let vm = "";
@@ -91,6 +71,17 @@ function sandbox(pool: string): Steps {
     write: () => file().write(),
     read: () => file().read(),
     delete: () => ours(`DELETE ${vm}`),
+  };
+}
+
+/** Returns the steps of a sandbox whose node is replacing the member that another client has claimed. */
+function duringRefill(pool: string): Steps {
+  const other = sandbox(pool);
+  return {
+    before: () => other.create().then(() => delay(REFILLING_MS)),
+    ...sandbox(pool),
+    // The node has twice the usual work to complete.
+    after: () => other.delete().then(() => delay(PAUSE_MS)),
   };
 }
 
@@ -145,8 +136,4 @@ function caller(
 
 function parse(body: Uint8Array): Record<string, string> {
   return JSON.parse(new TextDecoder().decode(body));
-}
-
-function expect(isRight: boolean): void {
-  if (!isRight) throw new Error("Cannot measure the step: its result is wrong");
 }
