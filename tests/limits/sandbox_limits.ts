@@ -3,6 +3,7 @@ import { MAX_COLLECTED_BYTES, MAX_HELD_OUTPUT_BYTES } from "../../agent/api/http
 import { MAX_BODY_BYTES } from "../../agent/api/http/route.ts";
 import { MAX_GROUP_SIZE } from "../../agent/api/http/v1.ts";
 import { MAX_FORWARDED_CALLS } from "../../agent/sandboxes/calls/cluster_sandboxes.ts";
+import { MAX_EGRESS_ENTRIES } from "../../agent/sandboxes/egress/lists.ts";
 import { MAX_FILE_BYTES } from "../../runtime/contract/file_access.ts";
 import { MAX_ENTRIES, MAX_METADATA_BYTES, MAX_PROCESSES, MAX_WATCHERS } from "../../runtime/sandbox/calls.ts";
 import { MAX_CALLS } from "../../runtime/sandbox/connection.ts";
@@ -12,6 +13,7 @@ import type { Limit } from "./limit.ts";
 
 export const SANDBOX_LIMITS: Limit[] = [
   { what: "sandboxes in a group", value: MAX_GROUP_SIZE },
+  { what: "entries of `allowOut`, and of `denyOut`", value: MAX_EGRESS_ENTRIES },
   { what: "open commands and file transfers", value: MAX_CALLS },
   { what: "open calls through one node to the sandboxes of one other node", value: MAX_FORWARDED_CALLS },
   { what: "open connections of previews", value: MAX_RELAYED },

@@ -1,12 +1,14 @@
 /** The limits of the traffic that a node serves for workloads, and of reading their logs. */
 
 import { MAX_LINE_LENGTH } from "../../agent/api/dashboard/pages/log_lines.ts";
+import { MAX_ANSWER_ADDRESSES, MAX_RECENT_LOOKUPS } from "../../agent/network/discovery/domain_lookups.ts";
 import { MAX_CONTAINER_DNS_CONNECTIONS, MAX_CONTAINER_QUERIES } from "../../agent/proxy/dns/dns_server.ts";
 import { MAX_QUERY_RATE } from "../../agent/proxy/dns/query_pacer.ts";
 import { DEFAULT_LIMITS } from "../../agent/proxy/limits.ts";
 import { MAX_UDP_CLIENTS } from "../../agent/proxy/relay/udp_ports.ts";
 import { MAX_LOG_NAMES } from "../../agent/operations/logs/selection.ts";
 import { MAX_SEARCH_LENGTH } from "../../runtime/lib/wording/log_text.ts";
+import { MAX_OPENED_ADDRESSES } from "../../runtime/network/egress/opened_addresses.ts";
 import { MAX_QUERY_PACKETS } from "../../runtime/network/egress/packet_rates.ts";
 import type { Limit } from "./limit.ts";
 
@@ -30,6 +32,12 @@ export const DNS_LIMITS: Limit[] = [
   { what: "packets of a workload per second", value: MAX_QUERY_PACKETS.perSecond },
   { what: "open queries of a workload, and as many forwarded ones", value: MAX_CONTAINER_QUERIES },
   { what: "TCP connections of a workload", value: MAX_CONTAINER_DNS_CONNECTIONS },
+  {
+    what: "different names in five seconds, for a workload that is restricted to domains",
+    value: MAX_RECENT_LOOKUPS,
+  },
+  { what: "addresses in an answer to such a workload", value: MAX_ANSWER_ADDRESSES },
+  { what: "addresses that its domains have opened, counted once for each name", value: MAX_OPENED_ADDRESSES },
 ];
 
 export const LOG_LIMITS: Limit[] = [
