@@ -56,7 +56,7 @@ const STORIES: Record<string, () => Promise<string | void>> = {
     assert.equal(stdout, "late\n");
   },
 
-  /** Each command is a stream that the SDK resets, which the proxy must not take for an attack. */
+  /** More streams than the proxy lets a client reset must not close the connection of another command. */
   async burst() {
     const sandbox = await connect(given);
     const waiting = await sandbox.commands.run("read line", { background: true, stdin: true, timeoutMs: 0 });

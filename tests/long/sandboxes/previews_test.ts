@@ -158,6 +158,8 @@ for (const runtime of ["runc", "vm"]) {
 
         const paused = await story("autoResume");
         await own.killMachine();
+        const isUnreachable = async () => /node cannot be reached.*503$/s.test(await curl(`8080-${paused}`));
+        await until("the node counts as unreachable", isUnreachable, SETTLE_MS);
         await own.loseState();
         await own.run();
         // The sandbox resumes without its processes.
