@@ -47,7 +47,9 @@ Deno.test({
     await call("PoolService/Create", { size: 1, request });
   }
   const metadata = { "job name": "a&b=c 100% ü" };
-  const sandbox = await Sandbox.create({ ...acme, metadata, envs: { OWN: "it's $1" } });
+  // The SDK starts login shells, which must not run the profile of this machine's user.
+  const envs = { HOME: "/nonexistent", OWN: "it's $1" };
+  const sandbox = await Sandbox.create({ ...acme, metadata, envs });
   const { sandboxId, commands, files, pty } = sandbox;
   const idsOf = async (options: Parameters<typeof Sandbox.list>[0]) =>
     (await Sandbox.list(options).nextItems()).map((each) => each.sandboxId);
@@ -126,7 +128,7 @@ Deno.test({
     await sandbox.connect();
     assert.equal((await sandbox.getMetrics())[0].memTotal, (await sandbox.getInfo()).memoryMB << 20);
     const lifecycle = { onTimeout: "pause", autoResume: true } as const;
-    const lazy = await Sandbox.create({ ...acme, lifecycle });
+    const lazy = await Sandbox.create({ ...acme, lifecycle, envs });
     await lazy.setTimeout(1);
     await until("the sandbox is paused", async () => (await lazy.getInfo()).state === "paused");
     assert.equal((await lazy.commands.run("echo back")).stdout, "back\n");
