@@ -15,6 +15,9 @@ const START_INTERVAL_MS = 500;
 /** Maximum number of a sandbox's calls that get a wide window. Further files are read more slowly. */
 const MAX_WIDE_CALLS = 4;
 
+/** Shared, because most calls have ended when they are disposed, and capturing a stack for each would slow them. */
+const CANCELED = new RuntimeError("canceled", "canceled");
+
 /** The helper of a sandbox on this node. A call starts a new helper if the last one has exited. */
 export class Helper extends Steps {
   readonly #openSession: (signal: AbortSignal) => Promise<HelperSession>;
@@ -48,7 +51,7 @@ export class Helper extends Steps {
       connection.release(call, error);
       held.dispose();
     };
-    const dispose = (): void => cancel(new RuntimeError("canceled", "canceled"));
+    const dispose = (): void => cancel(CANCELED);
     signal.addEventListener("abort", dispose);
     if (signal.aborted) dispose();
     if (data !== undefined) feed(call, data).catch(cancel);

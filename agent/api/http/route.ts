@@ -30,6 +30,8 @@ export interface Bindings {
   body: AsyncIterable<Uint8Array>;
   /** Closes the connection, so that the client does not take the response for complete. */
   cut: () => void;
+  /** Sends a body with status 200 at once, which is cheaper than a web stream. The handler must return the result. */
+  send: (bytes: Uint8Array, headers: Record<string, string>) => Response;
 }
 
 export interface Env {

@@ -14,7 +14,7 @@ export async function sendFile(
   // Without a length, a client can only tell by the connection that the body is cut off.
   const headers = { ...FILE_HEADERS, ...length ?? { connection: "close" } };
   if (c.req.method === "HEAD") return new Response(null, { headers });
-  if (whole !== undefined) return new Response(whole as Uint8Array<ArrayBuffer>, { headers });
+  if (whole !== undefined) return c.env.send(whole, headers);
   const body = await streamedBody(async function* () {
     yield* chunks;
   }, { signal, open: held.move(), onError: c.env.cut });

@@ -1,6 +1,7 @@
-import type { IncomingMessage } from "node:http";
+import type { IncomingMessage, ServerResponse } from "node:http";
 import { finished } from "node:stream/promises";
 import { getRequestListener, RequestError } from "@hono/node-server";
+import { RESPONSE_ALREADY_SENT } from "@hono/node-server/utils/response";
 import type { Hono } from "hono";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { plainAddress } from "../../../runtime/lib/hosts.ts";
@@ -30,7 +31,11 @@ export async function listenHttp(app: App, options: HttpListenerOptions): Promis
       const { app: chosen = app, accepted = () => {} } = routed.get(incoming) ?? {};
       const body = { [Symbol.asyncIterator]: () => incoming.iterator({ destroyOnReturn: false }) };
       const cut = () => void outgoing.destroy();
-      const response = chosen.fetch(request, { host, signal: request.signal, accepted, body, cut });
+      const send: Bindings["send"] = (bytes, headers) => {
+        (outgoing as ServerResponse).writeHead(200, headers).end(bytes);
+        return RESPONSE_ALREADY_SENT;
+      };
+      const response = chosen.fetch(request, { host, signal: request.signal, accepted, body, cut, send });
       const isUpload = request.method === "PUT" ||
         (request.method === "POST" && chosen === options.guest?.app);
       return isUpload ? lingering(response, incoming as IncomingMessage) : response;
