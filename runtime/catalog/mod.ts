@@ -165,7 +165,14 @@ export class RuntimeCatalog {
     const runsc = this.#program(name, "runsc");
     const hasShim = findProgram(shimProgram(GVISOR_SHIM), this.#options.searchPath) !== undefined;
     const flags = await this.#run({ program: runsc, args: ["flags"], timeoutMs: PROGRAM_TIMEOUT_MS, signal });
-    const plan = planGvisor(selection, { hasShim, platforms: parsePlatforms(flags.stdout + flags.stderr) });
+    const help = flags.stdout + flags.stderr;
+    const plan = planGvisor(selection, { hasShim, platforms: parsePlatforms(help) });
+    const settings = Object.entries({
+      platform: plan.platform,
+      network: plan.network,
+      // By default, gVisor keeps a container's changed files in an overlay of its own, which a restart loses.
+      ...help.includes("-overlay2") && { overlay2: "none" },
+    });
     if (plan.platform === "kvm") await this.#require(name, { kind: "kvm" });
     const stem = `runsc-${plan.platform}-${plan.network}`;
     if (plan.via === "own-shim") {
@@ -175,7 +182,7 @@ export class RuntimeCatalog {
         `${
           this.#options.stateRoot ? `root = ${JSON.stringify(this.#options.stateRoot)}\n` : ""
         }[runsc_config]\n` +
-          `platform = "${plan.platform}"\nnetwork = "${plan.network}"\n`,
+          settings.map(([name, value]) => `${name} = "${value}"\n`).join(""),
       );
       const typeUrl = "io.containerd.runsc.v1.options";
       const options = this.#any({ kind: "config-file", typeUrl, path });
@@ -185,7 +192,7 @@ export class RuntimeCatalog {
     const wrapper = `${this.#options.dir}/${stem}`;
     await this.#write(
       wrapper,
-      commandLine`#!/bin/sh\nexec ${runsc} --platform=${plan.platform} --network=${plan.network} "$@"\n`,
+      commandLine`#!/bin/sh\nexec ${runsc} ${settings.map(([name, value]) => `--${name}=${value}`)} "$@"\n`,
     );
     return { name: RUNC_SHIM, options: this.#runcOptions(wrapper), hasUserNamespaces: false };
   }
