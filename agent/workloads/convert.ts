@@ -32,7 +32,6 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     isSingleWorker: workload.isSingleWorker,
     isReady: workload.wasReady && workload.claimedAtMs === undefined && phase === "running",
     claimedAtMs: BigInt(workload.claimedAtMs ?? 0),
-    mayPause: workload.pausesAtExpiry || record.pause !== undefined,
     copyProblem: workload.copyProblem,
     crashes: workload.crashes,
     exposedPort: record.exposedPort,

@@ -243,7 +243,6 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "cluster.services.api.WorkloadState.pool": "Set for a pool, which List shows like a workload without a node and with the status \"pool\".",
   "cluster.services.api.WorkloadState.is_ready": "Whether the workload is a member of a pool that a client can claim now.",
   "cluster.services.api.WorkloadState.claimed_at_ms": "When a client claimed this member of a pool, in milliseconds since the epoch; zero until then.",
-  "cluster.services.api.WorkloadState.may_pause": "Whether this sandbox is paused at its expiry time or after a reboot. It does not expire while its node is away.",
   "cluster.services.api.PoolState.size": "Wanted number of ready members on each eligible node.",
   "cluster.services.api.PoolState.ready": "Numbers of ready and of claimed members on all reachable nodes.",
   "cluster.services.api.PoolState.created_by": "Name of the client that last changed the pool.",

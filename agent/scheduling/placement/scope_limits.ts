@@ -336,9 +336,9 @@ export class ScopeLimits {
     );
   }
 
-  #sources(more: readonly Reservation[]): UseSources & { reserved: Reservation[] } {
+  #sources(more: readonly Reservation[]): UseSources & { reserved: Reservation[]; nowMs: number } {
     const { core, apps } = this.#options;
-    return { core, apps, reserved: [...this.#reserved, ...more] };
+    return { core, apps, reserved: [...this.#reserved, ...more], nowMs: Date.now() };
   }
 
   /** Returns the scopes that have limits for an application or single workload. */

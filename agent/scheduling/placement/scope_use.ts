@@ -12,6 +12,7 @@ import { hasEnded } from "../../cluster/core/instances.ts";
 import { isPoolMember } from "../../spec/pool_members.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 import { scopeCovers } from "../../spec/scope_names.ts";
+import { msUntilExpiry } from "../../spec/ttl.ts";
 import { quotaUse } from "../../trust/policy/candidates.ts";
 
 /** An amount of each resource that a scope can limit. */
@@ -34,7 +35,7 @@ export interface UseSources {
   };
 }
 
-type Sources = UseSources & { reserved: readonly Reservation[] };
+type Sources = UseSources & { reserved: readonly Reservation[]; nowMs: number };
 
 /**
  * Returns what the revisions and single workloads of a scope need, and that amount with the surplus. Neither has
@@ -60,6 +61,8 @@ export function scopeUse(
     if (!scopeCovers(scope, owningApplication(request) ?? request.name)) continue;
     if (!isPoolMember(request)) singles.set(id, useOf(request));
     else if (workload.status === "stopping") continue;
+    // Only its own node removes an expired sandbox.
+    else if (!isLive && msUntilExpiry(request, sources.nowMs) <= 0) continue;
     else if (workload.claimedAtMs > 0n) singles.set(id, useOf(request));
     else if (isLive) unclaimed.set(id, workload);
   }

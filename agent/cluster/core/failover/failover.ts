@@ -138,7 +138,9 @@ export class Failover implements RescheduleView {
     for (const id of this.#expiring) {
       const best = this.#best(id);
       const overdueMs = this.#overdueMs(id);
-      if (best === undefined || overdueMs < 0 || this.#isEvicted(best) || best.state.mayPause) continue;
+      if (best === undefined || overdueMs < 0 || this.#isEvicted(best)) continue;
+      // The node may have paused the sandbox, and must not lose its files when it returns.
+      if (isPoolMember(best.state.sourceRequest)) continue;
       if (this.#isSuspended?.(best.state.sourceRequest ?? {})) continue;
       const turn = this.#context.liveRanking().position(id, selfId, { most: EXPIRY_TURNS });
       if (overdueMs < 2 * REQUEST_SWEEP_MS * turn) continue;
@@ -147,7 +149,6 @@ export class Failover implements RescheduleView {
       const deadMs = (absent.get(from) ?? view)?.deadMs ?? view?.heardMs ?? 0;
       if (!this.#isConfirmed({ from, deadMs })) continue;
       this.#bury(id, generation);
-      if (isPoolMember(best.state.sourceRequest)) continue;
       this.#context.note(from, `Removing workload "${id}" of an unreachable node: ${EXPIRED}`);
     }
   }

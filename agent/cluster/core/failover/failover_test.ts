@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import {
   BackupPolicySchema,
+  JobSchema,
   MountSchema,
   ReplicaSchema,
   VmSpawnRequestSchema,
@@ -424,6 +425,16 @@ Deno.test("rule 4k: a workload with a time to live and no volume does not fail o
   assert.equal(bench.cores.get("b")!.isStopped(ID), false);
   bench.advance(30_000);
   assert.equal(bench.cores.get("b")!.isStopped(ID), true);
+});
+
+Deno.test("a sandbox does not expire while its node is away, because the node may have paused it", () => {
+  const expiresAtMs = BigInt(START_MS + 60_000);
+  const bench = cluster([
+    withSecret({ ttlSeconds: 60, expiresAtMs, job: create(JobSchema, { pool: "base" }) }),
+  ]);
+  fail(bench, "a");
+  bench.advance(180_000);
+  assert.equal(bench.cores.get("b")!.isStopped(ID), false);
 });
 
 Deno.test("an extension during a move reaches the new instance", () => {
