@@ -377,6 +377,8 @@ export interface RestartOptions extends CreateOptions {
   files?: readonly RamFile[];
   /** Environment variables to add or replace, as `KEY=value`. */
   env?: readonly string[];
+  /** Whether to throw `failed` if the container's files are missing, instead of starting with empty ones. */
+  needsDisk?: boolean;
 }
 
 export type ContainerStatus = "created" | "running" | "paused" | "suspended" | "stopped" | "no-task";

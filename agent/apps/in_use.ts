@@ -69,7 +69,7 @@ export function secretUsers({ core, schedules, pools, apps }: Users): Map<string
   for (const { workload } of core.list()) {
     const { id, sourceRequest } = workload;
     const { name, replica } = sourceRequest ?? {};
-    if (!hasEnded(workload) && !isPoolMember(sourceRequest)) {
+    if (!hasEnded(workload) && (!isPoolMember(sourceRequest) || workload.status === "paused")) {
       add(replica === undefined ? name || id : `${replica.application}/${replica.service}`, sourceRequest);
     }
   }

@@ -27,6 +27,7 @@ const SWEPT_DIRECTORIES = {
     "containers",
     "ended-logs",
     "helpers",
+    "kept-claims",
     "logs",
     "named-logs",
     "offsite",
@@ -34,7 +35,7 @@ const SWEPT_DIRECTORIES = {
     "vm-disks",
     "vm-memory",
   ],
-  state: ["disks", "files", "io", "layers", "mirrors", "probe", "proxies", "runtimes", "vms"],
+  state: ["claims", "disks", "files", "io", "layers", "mirrors", "probe", "proxies", "runtimes", "vms"],
 } as const;
 
 // From <fcntl.h> and <sys/file.h>.

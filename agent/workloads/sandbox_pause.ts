@@ -9,34 +9,30 @@ import { cannot } from "../../runtime/lib/errors.ts";
 import type { WorkloadContext } from "./context.ts";
 import { encodeState, expiryLabels, type WorkloadRecord } from "./labels.ts";
 import { requireGrants } from "./shared_namespaces.ts";
-import { stopWorkload } from "./stopper.ts";
 import type { Workload } from "./workload.ts";
 
 const RESTARTED = "it has resumed with its files, but without its processes";
+/** Delay before the processes of a paused sandbox are stopped again after a failure, in milliseconds. */
+const RETRY_MS = 5_000;
 
 /**
  * Stops a sandbox's processes and syncs its files. A paused sandbox keeps its resources, and has no expiry time.
- * Idempotent. After a failure, a sandbox that was running continues.
+ * Idempotent. After a failure, a sandbox that was running continues if it can.
  */
 export function pauseSandbox(context: WorkloadContext, workload: Workload): Promise<void> {
-  const { queue, health, closing, options: { engine, nowMs } } = context;
-  const { id } = workload;
-  return queue.run(id, async () => {
+  const { queue, options: { engine, nowMs } } = context;
+  return queue.run(workload.id, async () => {
     requireAlive(context, { verb: "pause", workload });
-    const wasRunning = workload.phase === "running";
+    if (workload.phase === "paused") return await park(context, workload);
+    await engine.setLabels(workload.id, encodeState({ ...workload.record, pause: "paused" }))
+      .finally(() => requireAlive(context, { verb: "pause", workload }));
     const lifeMs = Number(workload.record.request.expiresAtMs) - nowMs();
-    using scope = new AbortScope([workload.abort.signal, closing.signal]);
     enterPaused(workload);
-    try {
-      await engine.setLabels(id, encodeState(workload.record));
-      await health.ended(id);
-      workload.setContainer(await engine.park(id, { signal: scope.signal }));
-    } catch (error) {
+    await park(context, workload).catch(async (error) => {
       requireAlive(context, { verb: "pause", workload });
-      if (wasRunning) await proceed(context, workload, lifeMs);
+      await proceed(context, workload, lifeMs);
       throw error;
-    }
-    if (wasRunning) context.emit("sleeping", id, "a pause has stopped its processes");
+    });
   });
 }
 
@@ -48,11 +44,10 @@ export function resumeSandbox(context: WorkloadContext, workload: Workload, life
   });
 }
 
-/** Takes over a sandbox that an earlier agent has paused, or was about to pause or resume. */
-export function adoptPaused(context: WorkloadContext, workload: Workload): void {
+/** Keeps a sandbox paused, and stops any processes that it has in the background. */
+export function keepPaused(context: WorkloadContext, workload: Workload): void {
   enterPaused(workload);
-  if (workload.container?.status === "no-task") return;
-  context.background("cannot complete a pause", workload.id, () => pauseSandbox(context, workload));
+  if (workload.container?.status !== "no-task") parkIn(context, workload, 0);
 }
 
 function enterPaused(workload: Workload): void {
@@ -61,20 +56,40 @@ function enterPaused(workload: Workload): void {
   workload.enter("paused");
 }
 
+/** Must run in the workload's queue. After a failure, tries again until the sandbox is no longer paused. */
+async function park(context: WorkloadContext, workload: Workload): Promise<void> {
+  const { health, closing, options: { engine } } = context;
+  const { id } = workload;
+  using scope = new AbortScope([workload.abort.signal, closing.signal]);
+  try {
+    await health.ended(id);
+    workload.setContainer(await engine.park(id, { signal: scope.signal }));
+  } catch (error) {
+    parkIn(context, workload, RETRY_MS);
+    throw error;
+  }
+  if (workload.container?.status !== "no-task") context.emit("sleeping", id, "it has been paused");
+}
+
+function parkIn(context: WorkloadContext, workload: Workload, delayMs: number): void {
+  const { queue, closing, options: { setTimer } } = context;
+  const isWanted = () => workload.phase === "paused" && !closing.signal.aborted;
+  const work = () => queue.run(workload.id, async () => isWanted() && await park(context, workload));
+  const begin = () =>
+    context.background("cannot stop the processes of a paused sandbox yet", workload.id, work);
+  if (delayMs === 0) begin();
+  else if (isWanted()) workload.setTimer(setTimer(begin, delayMs));
+}
+
 async function proceed(context: WorkloadContext, workload: Workload, lifeMs: number): Promise<void> {
   const { closing, options: { engine, nowMs } } = context;
   const { id } = workload;
   using scope = new AbortScope([workload.abort.signal, closing.signal]);
-  const { container, record } = await run(context, workload, scope.signal)
-    .finally(() => requireAlive(context, { verb: "resume", workload }));
-  if (container.isDiskNew) {
-    context.background(
-      "cannot remove a sandbox yet",
-      id,
-      () => stopWorkload(context, workload, { graceMs: 0 }),
-    );
-    throw cannot(`resume sandbox "${id}"`, "not-found", "its node has lost its disk; create a new sandbox");
-  }
+  const { container, record } = await run(context, workload, scope.signal).catch((error) => {
+    // The processes may run although the call has failed.
+    parkIn(context, workload, 0);
+    throw error;
+  }).finally(() => requireAlive(context, { verb: "resume", workload }));
   workload.setExpiry(Math.round(nowMs() + lifeMs));
   workload.run(container, { ...record, pause: "resumed" });
   context.emit("woken", id, "it has been resumed");
@@ -90,9 +105,9 @@ async function run(
 ): Promise<{ container: ContainerInfo; record: WorkloadRecord }> {
   const { engine, nowMs } = context.options;
   const { id, spec, record } = workload;
-  const options = { signal, ...await context.openSecrets(workload, signal) };
+  const inputs = async () => ({ signal, ...await context.openSecrets(workload, signal) });
   const { status } = await engine.get(id);
-  await (status === "suspended" ? engine.wake(id, options) : engine.resume(id));
+  await (status === "suspended" ? engine.wake(id, await inputs()) : engine.resume(id));
   const container = await engine.get(id);
   if (container.status === "running") return { container, record };
   await requireGrants(context, { request: record.request, spec, signal });
@@ -104,7 +119,11 @@ async function run(
     health: undefined,
     notice: RESTARTED,
   };
-  const restarted = await engine.restart(id, { ...options, labels: encodeState(next) });
+  const restarted = await engine.restart(id, {
+    ...await inputs(),
+    labels: encodeState(next),
+    needsDisk: true,
+  });
   return { container: restarted, record: context.afterBoot(workload, next) };
 }
 

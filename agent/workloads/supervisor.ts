@@ -1,6 +1,7 @@
 import type { ContainerEvent, ContainerInfo } from "../../runtime/engine.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { isOneOf } from "../../runtime/lib/one_of.ts";
 import { type Outcome, outcomeOf, planRestart } from "../spec/restart_policy.ts";
 import { exitText, type ReasonCode, STATE_REASONS } from "../spec/state_reasons.ts";
 import { pendingDependency } from "./boot_order.ts";
@@ -17,7 +18,7 @@ import { isMovableWriter } from "../spec/shares.ts";
 import { msUntilExpiry } from "../spec/ttl.ts";
 import { listAnonymousVolumes } from "./image_volumes.ts";
 import { type Action, reconcile } from "./reconcile.ts";
-import { adoptPaused } from "./sandbox_pause.ts";
+import { keepPaused } from "./sandbox_pause.ts";
 import { rejectSecondServer } from "./shared_data.ts";
 import { rejoinNetworks, requireGrants, startJoined } from "./shared_namespaces.ts";
 import { lastSleep } from "./sleep/sleep_plan.ts";
@@ -208,7 +209,7 @@ export class Supervisor {
   /**
    * Kills a workload that is running or waiting to restart, and marks it as failed, regardless of its restart
    * policy. Its files are kept. `onEnded` is awaited after its processes have exited and before the outcome
-   * is stored, because a full disk can prevent storing it.
+   * is stored, because a full disk can prevent storing it. A sandbox that has been paused returns to its pause instead.
    */
   async fail(
     id: string,
@@ -217,11 +218,16 @@ export class Supervisor {
     const { queue, workloads, closing, options: { engine } } = this.#context;
     await queue.run(id, async () => {
       const workload = workloads.get(id);
-      if (workload?.phase !== "running" && workload?.phase !== "backing-off") return;
+      if (workload === undefined || !isOneOf(workload.phase, ["running", "backing-off", "paused"])) return;
       // By default there is no grace period, during which the workload could keep writing.
-      await engine.end(id, { graceMs, signal: closing.signal });
+      await engine.end(id, { graceMs: workload.phase === "paused" ? 0 : graceMs, signal: closing.signal });
       workload.setTimer(undefined);
       await onEnded?.();
+      if (workload.record.pause !== undefined && workload.container && workload.phase !== "stopping") {
+        workload.setContainer({ ...workload.container, status: "no-task" });
+        keepPaused(this.#context, workload);
+        return this.#context.emit("exited", id, reason);
+      }
       workload.record = { ...workload.record, exitReason: reason };
       await this.#finish(workload, "failed", reason);
     });
@@ -544,7 +550,7 @@ export class Supervisor {
       }
       case "pause":
         if (!pass.isFirst && !(await this.#exists(action.container.id))) return;
-        return adoptPaused(context, this.#know(action.container, action.record));
+        return keepPaused(context, this.#know(action.container, action.record));
       case "decide":
         return decideLater(context, this.#know(action.container, action.record));
       case "run": {

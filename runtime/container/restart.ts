@@ -1,3 +1,4 @@
+import { existsSync } from "node:fs";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
@@ -7,10 +8,12 @@ import type { ContainerNetwork } from "../network/contract.ts";
 import type { MountedFiles } from "../volumes/ram_files.ts";
 import { allDone } from "../lib/async.ts";
 import { cannot } from "../lib/errors.ts";
+import { snapshotLayers } from "../oci/rootfs.ts";
 import { mergeEnv, type SpecMount } from "../oci/spec.ts";
 import { filesInMemory, hasDockerSocket, mountsOf } from "../volumes/container_mounts.ts";
 import { type EndedTask, type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
 import { killOrphanedProcesses } from "./orphaned_processes.ts";
+import { DISK_IMAGE } from "./own_disks.ts";
 import { enterNetwork, ownAddress } from "./network_modes.ts";
 import {
   decodeJson,
@@ -196,6 +199,13 @@ class Restart {
     const { images, log } = this.#context;
     const { id, image } = this.#container;
     const present = await findSnapshot(this.#context, id, signal);
+    if (this.#options.needsDisk && !this.#hasDisk(present)) {
+      throw cannot(
+        `restart container "${id}"`,
+        "failed",
+        "its node has lost its disk; delete it, and create a new one",
+      );
+    }
     if (present !== undefined) return void (this.#mounts = present);
     this.#isDiskNew = true;
     log.error("the writable layer of a container is missing, so the container restarts with an empty one", {
@@ -206,6 +216,13 @@ class Restart {
     this.#record.chainId = chainId;
     this.#mounts = await prepareSnapshot(this.#context, { id, chainId, signal });
     await syncSnapshot(this.#mounts);
+  }
+
+  #hasDisk(snapshot: readonly Mount[] | undefined): boolean {
+    const { vm, options: { diskBytes } } = this.#record;
+    if (snapshot === undefined) return false;
+    if (vm?.provider === "firecracker") return existsSync(this.#context.vms.diskPath(this.#container.id));
+    return diskBytes === undefined || existsSync(`${snapshotLayers(snapshot)?.[0]}/${DISK_IMAGE}`);
   }
 
   async #openOwnDisk(): Promise<void> {

@@ -13,6 +13,7 @@ import { TestNode } from "./testing.ts";
 const LIFE_MS = 60_000;
 const CLAIM = { tokenName: "acme", secret: "0123", lifeMs: LIFE_MS };
 const E2B = { trafficToken: "", autoPause: true, autoResume: false, lifeMs: LIFE_MS };
+const LOST_ANSWER = cannot("call containerd", "unavailable", "the connection is lost");
 
 /** Returns what a client sees of a sandbox, and the status of its container. */
 async function stateOf(node: TestNode, id: string): Promise<string> {
@@ -127,15 +128,42 @@ Deno.test("a sandbox that has been paused outlives a reboot, and a failed resume
   }
 });
 
-Deno.test("a paused sandbox whose disk is lost does not resume empty", async () => {
+Deno.test("an automatic pause outlasts an outage of containerd", async () => {
+  await using node = await new TestNode().start();
+  const { id, workload } = await node.claim({ ...CLAIM, e2b: E2B });
+  node.engine.setReachable(false);
+  await node.run(1, { stepMs: LIFE_MS });
+  await until("it runs on", () => Number(workload.record.request.expiresAtMs) > node.clock.nowMs);
+  assert.equal(workload.phase, "running");
+  node.engine.setReachable(true);
+  for (const call of ["park", "get", "park"] as const) node.engine.failNext(call, LOST_ANSWER);
+  await node.run(1, { stepMs: LIFE_MS });
+  await until("it is paused", () => node.interrupted.includes(id));
+  await node.run(3, { stepMs: LIFE_MS });
+  assert.equal(await stateOf(node, id), "paused, paused");
+});
+
+Deno.test("a sandbox is frozen again if its resume fails after the thaw", async () => {
   await using node = await new TestNode().start();
   const { id } = await node.claim(CLAIM);
   await node.sandboxes.pause(id);
-  await node.reboot();
-  const start = node.engine.restart.bind(node.engine);
-  node.engine.restart = async (...args) => ({ ...await start(...args), isDiskNew: true });
-  await assert.rejects(node.sandboxes.resume(id), { code: "not-found", message: /lost its disk/ });
-  assert.equal(await stateOf(node, id), "gone");
+  const thaw = node.engine.resume.bind(node.engine);
+  node.engine.resume = (id) => thaw(id).then(() => Promise.reject(LOST_ANSWER));
+  await assert.rejects(node.sandboxes.resume(id), { code: "unavailable" });
+  await node.run(1);
+  assert.equal(await stateOf(node, id), "paused, paused");
+});
+
+Deno.test("a withdrawn grant or a suspension ends the processes of a sandbox that has been paused, and keeps it", async () => {
+  await using node = await new TestNode().start();
+  const [paused, resumed] = [await node.claim(CLAIM), await node.claim(CLAIM)];
+  for (const { id } of [paused, resumed]) await node.sandboxes.pause(id);
+  await node.sandboxes.resume(resumed.id);
+  for (const { id } of [paused, resumed]) await node.manager.fail(id, { reason: "withdrawn", graceMs: 0 });
+  await node.run(3, { stepMs: MAX_LIFE_MS });
+  for (const { id } of [paused, resumed]) assert.equal(await stateOf(node, id), "paused, no-task");
+  await restart(node);
+  for (const { id } of [paused, resumed]) assert.equal(await stateOf(node, id), "paused, no-task");
 });
 
 Deno.test("no confirmed pause, resume or delete is undone by other calls, a killed agent or a reboot", async () => {
