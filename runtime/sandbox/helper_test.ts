@@ -214,3 +214,20 @@ Deno.test("forgetting a sandbox fails its calls, and disposal leaves its helper 
   await assert.rejects(outcome(b), { code: "unavailable" });
   assert.equal(sessions.b.isKilled, false);
 });
+
+Deno.test("an interruption fails the open calls and those that wait for the helper, but no later call", async () => {
+  const { session } = answering([STARTED]);
+  const opening = Promise.withResolvers<FakeSession>();
+  const helper = new Helper(() => opening.promise);
+  const paused = new RuntimeError("precondition", "paused");
+  const waiting = helper.start(COMMAND, deadline());
+  helper.interrupt(paused);
+  await assert.rejects(waiting, { code: "precondition" });
+  opening.resolve(session);
+  for (let count = 0; count <= MAX_CALLS; count++) {
+    using process = await helper.start(COMMAND, deadline());
+    helper.interrupt(paused);
+    await assert.rejects(outcome(process), { code: "precondition" });
+  }
+  assert.equal(session.isKilled, false);
+});

@@ -8,6 +8,7 @@ import { vmMemory } from "../../../runtime/vm/selection.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import { parseSpawn } from "../../spec/mod.ts";
 import { drain, FakeClock, request, settle, startManager } from "../../workloads/testing.ts";
+import { Ledger } from "../usage/ledger.ts";
 import { contradictionBetween, nextBody, type ProofBody, type RunInfo } from "./body.ts";
 import { hashOf, MAX_LINE_BYTES, peekLine } from "./entry.ts";
 import { ProofLogs } from "./log.ts";
@@ -577,5 +578,40 @@ Deno.test("proofs mark when a VM is suspended, and when it resumes", () =>
     const marks = (await node.bodies(id)).slice(-2).map(({ kind, measured }) => [kind, measured]);
     assert.deepEqual(marks, [["interval", "last"], ["resume", "live"]]);
     assert.equal((await node.recorder.verify(id)).result, "VALID");
+    await node.stop();
+  }));
+
+Deno.test("a sandbox's pause is not billed, also across a restart of the agent", () =>
+  inTempDir(async (dir) => {
+    const first = await startRecorder(dir);
+    const member = request({ name: "base--0123456789ab", restart: "no", job: { pool: "base" } });
+    const sandbox = await first.manager.spawn(member);
+    sandbox.claimedAtMs = first.clock.nowMs;
+    first.manager.publishClaim(sandbox);
+    await first.pass(INTERVAL_MS);
+    await first.pass(7_000);
+    await first.manager.pauseSandbox(sandbox);
+    await first.quiet();
+    await first.pass(100 * INTERVAL_MS);
+    await first.stop();
+    const node = await startRecorder(dir, first);
+    const adopted = node.manager.get(sandbox.id);
+    adopted.claimedAtMs = sandbox.claimedAtMs;
+    await node.pass(100 * INTERVAL_MS);
+    await node.manager.resumeSandbox(adopted, 2 * INTERVAL_MS);
+    await node.quiet();
+    await node.pass(INTERVAL_MS);
+    const ledger = new Ledger(
+      "n1",
+      { openFromMs: 0, open: [], lastDays: [] },
+      { patternOf: () => undefined },
+    );
+    const bodies = await node.bodies(sandbox.id);
+    for (const [at, next] of bodies.entries()) {
+      ledger.addProof({ name: "base", ownedSinceMs: 0 }, { previous: bodies[at - 1], next });
+    }
+    const hours = ledger.state.open.flatMap(({ running_ms }) => running_ms);
+    assert.equal(hours.reduce((sum, ms) => sum + ms), 2 * INTERVAL_MS + 7_000);
+    assert.equal((await node.recorder.verify(sandbox.id)).result, "VALID");
     await node.stop();
   }));

@@ -70,3 +70,11 @@ Deno.test("a removal is refused for the replicas that max_replicas_per_node leav
     /^shop.web.2 cannot move .* max_replicas_per_node allows \(2\)\); add a node/,
   );
 });
+
+Deno.test("a removal is refused for a paused sandbox, which would never end", () => {
+  const { obstacles } = plan(new Scene(2), { staying: [{ name: "base--0123456789ab", kind: "paused" }] });
+  assert.match(
+    obstacles.join(),
+    /base--0123456789ab stays, because it is a paused sandbox.*hypercore remove/,
+  );
+});
