@@ -73,6 +73,16 @@ export function failOnConnectionLoss(stream: http2.ClientHttp2Stream): http2.Cli
 }
 
 /**
+ * Makes an HTTP/2 client stream drop what is written after the server has closed it, without calling the write's callback. Such a
+ * write would destroy the stream, and its error would take the place of the response's unread end.
+ */
+export function dropLateWrites(stream: http2.ClientHttp2Stream): http2.ClientHttp2Stream {
+  const { write } = stream;
+  stream.write = (...args: unknown[]) => !stream.writableEnded && Reflect.apply(write, stream, args);
+  return stream;
+}
+
+/**
  * Adds backpressure to HTTP/2 responses: the sender waits while the connection's send buffer is full. Without this, Deno 2.9
  * buffers as much of a stream as the client's window permits, up to 2 GiB, even if the client does not read.
  *

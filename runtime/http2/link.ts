@@ -1,6 +1,6 @@
 import type { Duplex } from "node:stream";
 import http2 from "../deno/http2.ts";
-import { failOnConnectionLoss, readWhole } from "../deno/http2_streams.ts";
+import { dropLateWrites, failOnConnectionLoss, readWhole } from "../deno/http2_streams.ts";
 import { AbortScope } from "../lib/async.ts";
 
 /** Options for {@linkcode Http2Link}. Times are in milliseconds. */
@@ -127,7 +127,7 @@ export class Http2Link {
       if (this.#isRetired) this.#session.destroy();
       else this.#rest();
     });
-    return readWhole(failOnConnectionLoss(stream));
+    return readWhole(failOnConnectionLoss(dropLateWrites(stream)));
   }
 
   /**

@@ -131,6 +131,35 @@ Deno.test("a bidirectional stream works between nodes", async () => {
   assert.deepEqual(answers, [0, 1, 2, 3, 4]);
 });
 
+Deno.test("a call that still sends gets the whole response of a node that has stopped reading", async () => {
+  const [answered, refused] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+  await using pair = await startPair({
+    peer: { cordon: () => ({}) },
+    workload: {
+      async *exec() {
+        yield {};
+        await answered.promise;
+        yield {};
+        throw cannot("write", "exhausted", "the disk is full");
+      },
+    },
+  });
+  const roundTrips = async () => {
+    for (let i = 0; i < 5; i++) await pair.a.peers.client(PeerService, "b").cordon({});
+  };
+  async function* requests() {
+    yield {};
+    await refused.promise;
+    yield {};
+  }
+  await assert.rejects(async () => {
+    for await (const _ of pair.a.peers.client(WorkloadService, "b").exec(requests())) {
+      // The rest of the response arrives, and then the call sends again, before it reads on.
+      for (const { resolve } of [answered, refused]) await Promise.try(resolve).then(roundTrips);
+    }
+  }, { code: "exhausted" });
+});
+
 Deno.test("cancelling a stream ends it on the other node", async () => {
   const ended = Promise.withResolvers<void>();
   await using pair = await startPair({
