@@ -45,8 +45,9 @@ export class SandboxClient {
     return JSON.parse(expect(201, await this.request("POST /v1/vms", { restore_pool: pool, ...fields }))).id;
   }
 
-  async createGroup(pool: string, count: number): Promise<string[]> {
-    return JSON.parse(expect(201, await this.request("POST /v1/groups", { restore_pool: pool, count }))).ids;
+  async createGroup(pool: string, count: number, fields = {}): Promise<string[]> {
+    const body = { restore_pool: pool, count, ...fields };
+    return JSON.parse(expect(201, await this.request("POST /v1/groups", body))).ids;
   }
 
   async list(): Promise<string[]> {

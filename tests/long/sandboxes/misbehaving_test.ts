@@ -41,7 +41,7 @@ Deno.test("100 sandboxes on three nodes get right results while one misbehaves",
   const { agents } = cluster;
   const clients = await tenantOf(agents);
   await fillPool(agents, { size: 4, flags: ["--pids-limit", "64"] });
-  const ids = await clients[0].createGroup(POOL, SANDBOXES);
+  const ids = await clients[0].createGroup(POOL, SANDBOXES, { ttl_seconds: 3_600 });
   assert.equal(new Set(ids).size, SANDBOXES);
   const inspect = (id: string) =>
     until("the sandbox is listed", async () => {
