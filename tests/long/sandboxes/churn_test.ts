@@ -68,8 +68,9 @@ Deno.test(`after ${SANDBOXES} sandboxes, a node is as before, and the bill match
     assert.match(await client.read(id, "/tmp/result"), /^080acf35/);
     await sleep(Math.max(0, claimedMs + LIFE_MS - performance.now()));
     work.cpuSeconds += cpuSecondsOf(agent, workloadOf(id)) - cpuSeconds;
-    work.runningSeconds += (performance.now() - claimedMs) / 1_000;
+    // The sandbox runs until the agent kills it, which is just before the response.
     await client.delete(id);
+    work.runningSeconds += (performance.now() - claimedMs) / 1_000;
   }
 
   /** Creates the pool, uses sandboxes, and removes the pool. */
