@@ -37,7 +37,7 @@ const CLOSE_MS = 1_000;
 /** First bytes of the HTTP/2 connection preface (RFC 9113, section 3.4). */
 const PREFACE = Buffer.from("PRI * HTTP/2.0");
 const PROTOCOL_DETECTION_BYTES = 3;
-/** Interval at which HTTP/1.1 connections over TLS are checked for an expired header timeout, in milliseconds. */
+/** Interval at which HTTP/1.1 connections are checked for an expired header timeout, in milliseconds. */
 const HEAD_CHECK_MS = 1_000;
 
 /** Interval for polling the certificate files for changes, in milliseconds. */
@@ -98,7 +98,7 @@ export async function listenApi(options: ApiListenerOptions): Promise<ApiListene
     options.handler(request, response, (name) => connections.accepted(request.socket, name));
   await using stack = new AsyncDisposableStack();
   const { server, inner } = options.tls === undefined
-    ? clearServer(options, answer)
+    ? (options.http2 === false ? http1Server : clearServer)(options, answer)
     : await tlsServer(options, { answer, tls: options.tls, stack });
   const { upgrades } = options;
   if (upgrades !== undefined) {
@@ -147,8 +147,16 @@ export async function listenApi(options: ApiListenerOptions): Promise<ApiListene
  */
 type Answer = (request: Parameters<ApiHandler>[0], response: Parameters<ApiHandler>[1]) => void;
 
+/** Returns a server for HTTP/1.1 alone. It listens itself, so its connections can serve many requests. */
+function http1Server(options: ApiListenerOptions, answer: Answer): { server: net.Server; inner: [] } {
+  const { headTimeoutMs = HEAD_TIMEOUT_MS, idleTimeoutMs = IDLE_TIMEOUT_MS } = options;
+  const server = http.createServer({ maxHeaderSize: MAX_HEADER_BYTES }, answer);
+  Object.assign(server, http1TimesOf({ headTimeoutMs, idleTimeoutMs }));
+  server.on("clientError", (_error, socket) => socket.destroy());
+  return { server, inner: [] };
+}
+
 function clearServer(options: ApiListenerOptions, answer: Answer) {
-  const { http2: isHttp2Spoken = true } = options;
   const { headTimeoutMs = HEAD_TIMEOUT_MS, idleTimeoutMs = IDLE_TIMEOUT_MS } = options;
   const deadlines = new WeakMap<net.Socket, ReturnType<typeof setTimeout>>();
   const h1 = http.createServer({ maxHeaderSize: MAX_HEADER_BYTES }, (request, response) => {
@@ -184,8 +192,9 @@ function clearServer(options: ApiListenerOptions, answer: Answer) {
         return;
       }
       socket.unshift(head);
-      const isHttp2 = isHttp2Spoken &&
-        head.subarray(0, PROTOCOL_DETECTION_BYTES).equals(PREFACE.subarray(0, PROTOCOL_DETECTION_BYTES));
+      const isHttp2 = head.subarray(0, PROTOCOL_DETECTION_BYTES).equals(
+        PREFACE.subarray(0, PROTOCOL_DETECTION_BYTES),
+      );
       if (isHttp2) clearTimeout(deadline);
       (isHttp2 ? h2 : h1).emit("connection", socket);
     };

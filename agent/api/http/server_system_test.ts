@@ -144,6 +144,18 @@ Deno.test("an exception in the application affects only its request", async () =
   await using listener = await listenHttp(failing, { address, log: silentLog });
   const { port } = listener.address;
   assert.equal(await exchange(port, "GET /fail HTTP/1.1\r\nHost: n1\r\n\r\n"), "");
-  assert.match(await exchange(port, "GET / HTTP/1.1\r\nHost: n1\r\n\r\n"), /page$/);
+  assert.match(await exchange(port, "GET / HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n\r\n"), /page$/);
   assert.deepEqual({ Request, Response, Headers }, natives);
+});
+
+Deno.test("a connection serves several requests, and is closed if it is idle or sends no whole head", async () => {
+  const address = { host: "127.0.0.1", port: 0 };
+  const times = { headTimeoutMs: 300, idleTimeoutMs: 300 };
+  await using listener = await listenHttp(app, { address, log: silentLog, ...times });
+  const request = "GET / HTTP/1.1\r\nHost: n1\r\n\r\n";
+  const answers = Promise.all(
+    [request + request, "", "GET / HT"].map((text) => exchange(listener.address.port, text)),
+  );
+  await assertSettles(answers, "the connections are closed");
+  assert.deepEqual((await answers).map((text) => text.split("page").length - 1), [2, 0, 0]);
 });
