@@ -6,7 +6,9 @@ import {
   RuntimeSelectionSchema,
   type VmSpawnRequest,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { GVISOR_RUNTIME } from "../../../runtime/catalog/plans.ts";
 import { VM_RUNTIME } from "../../../runtime/vm/selection.ts";
+import { DEFAULT_PIDS } from "../../spec/container_options.ts";
 import { invalid } from "../../spec/invalid.ts";
 import { INTERNET_ONLY, joinedWorkload } from "../../spec/namespaces.ts";
 import { memberName } from "../../spec/pool_members.ts";
@@ -18,6 +20,8 @@ export const [DEFAULT_LIFE_MS, MAX_LIFE_MS] = [300_000, 86_400_000];
 /** Maximum length of a pool's name. A member's name is 14 characters longer, and must be a DNS label. */
 export const MAX_POOL_NAME_LENGTH = 49;
 const DEFAULT_DISK_BYTES = 1n << 30n;
+/** gVisor uses about ten threads of the node for each process in the sandbox, and crashes if it cannot start one. */
+const GVISOR_PIDS = 16 * DEFAULT_PIDS;
 
 const NO_REQUESTS = "nothing may reach a member before its claim";
 const NO_SHARED_FILES = "sandboxes share no writable files; use a tmpfs or a read-only directory";
@@ -70,6 +74,7 @@ export function poolRequest(given: VmSpawnRequest): VmSpawnRequest {
     networkMode: given.networkMode || (networks.length > 0 || internal ? "" : INTERNET_ONLY),
     // Firecracker's disk has a fixed size.
     diskBytes: given.diskBytes || (providerOf({ runtime }) === "firecracker" ? 0n : DEFAULT_DISK_BYTES),
+    pidsLimit: given.pidsLimit || (runtime.name === GVISOR_RUNTIME ? GVISOR_PIDS : 0),
     restart: "no",
     stopGraceMs: given.stopGraceMs ?? 0,
     // A member runs a tenant's code, so its scope's containment applies, and Docker's socket does not list it.
