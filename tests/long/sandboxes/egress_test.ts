@@ -20,7 +20,9 @@ const ADDRESSES = {
 const DOMAINS = ["allowed.test", "*.allowed.test", "private.test"];
 const NETWORK = { allowOut: DOMAINS, denyOut: ["0.0.0.0/0"] };
 
-const get = (host: string): string => `timeout 30 wget -qO /dev/null http://${host}:8080/`;
+/** Succeeds once it has connected. In gVisor, BusyBox's wget often fails to read the response. */
+const get = (host: string): string =>
+  `! wget -qO /dev/null http://${host}:8080/ 2>&1 | grep -E "can't connect|bad address"`;
 /** Commands that succeed only if they reach their target. */
 const ATTEMPTS = {
   "the allowed name": get("allowed.test"),
@@ -40,16 +42,19 @@ const ALL = Object.keys(ATTEMPTS), ONLY_ALLOWED = ALL.slice(0, 2);
 /** What a pool's default network permits. */
 const INTERNET = ALL.slice(0, -2);
 
-/** Returns the attempts that succeed in a workload. The first one runs alone, so that the allowed address is open for the others. */
+/**
+ * Returns the attempts that succeed in a workload. Only the queries run in the background, because they may wait for
+ * a timeout. The first attempt opens the allowed address for the later ones.
+ */
 async function reached(agent: LiveAgent, id: string): Promise<string[]> {
   const script = Object.values(ATTEMPTS).map((command, i) =>
-    `(${command}) >/dev/null 2>&1 && echo ${i} ${i ? "&" : ";"}`
+    `{ ${command} >/dev/null; echo result ${i} $?; } ${command.startsWith("nslookup") ? "&" : ""}`
   );
-  const { out, err, code } = await agent.cli(["exec", id, "sh", "-c", `${script.join("\n")}\nwait`], {
+  const { out, err } = await agent.cli(["exec", id, "sh", "-c", `${script.join("\n")}\nwait`], {
     deadlineMs: SETTLE_MS,
   });
-  assert.equal(code, 0, err);
-  return ALL.filter((_, i) => out.split("\n").includes(`${i}`));
+  assert.equal(out.match(/^result /gm)?.length, ALL.length, out + err);
+  return ALL.filter((_, i) => out.includes(`result ${i} 0\n`));
 }
 
 /** Starts an agent whose only link leads to the test's servers. */
