@@ -8,7 +8,7 @@ import type { RouteTable } from "../routing/route_table.ts";
 import type { Admission, RuledRequest } from "../rules/ruled_request.ts";
 import { replacing } from "../rules/header_rules.ts";
 import type { Header } from "../rules/path_rule.ts";
-import { pausedSandbox, unknownSandbox } from "./errors.ts";
+import { stoppedSandbox, unknownSandbox } from "./errors.ts";
 import { E2B_ROUTE_ID, ENVD_PORT, sandboxHostOf } from "./hosts.ts";
 
 /** The header with which the proxy proves to its agent that the client's address is true. */
@@ -40,7 +40,7 @@ export function admitE2b(request: RuledRequest, routes: RouteTable): Admission {
     const reason = `this sandbox is private; send its traffic token in the header ${TRAFFIC_TOKEN_HEADER}`;
     throw new HttpError(403, reason, { details: { sandboxId: id } });
   }
-  if (sandbox.isPaused) throw pausedSandbox(id);
+  if (sandbox.isPaused) throw stoppedSandbox(id);
   return admission(request, { ...route, relayed: { ...sandbox, port } }, [
     { name: TRAFFIC_TOKEN_HEADER, value: "" },
   ]);

@@ -3,7 +3,8 @@
 import { HttpError, Undelivered } from "../http_error.ts";
 import { HTTPS_PORT } from "../limits.ts";
 
-const NOT_FOUND = "The sandbox was not found";
+/** Also the reason with which the agent refuses the held requests of a sandbox that has ended. */
+export const NOT_FOUND = "The sandbox was not found";
 
 /** The request first waits briefly, because the route of a sandbox that was just claimed may be on its way. */
 export function unknownSandbox(workloadId: string): Undelivered {
@@ -14,7 +15,8 @@ export function unknownSandbox(workloadId: string): Undelivered {
   });
 }
 
-export function pausedSandbox(sandboxId: string): HttpError {
+/** The sandbox is paused, or has ended. */
+export function stoppedSandbox(sandboxId: string): HttpError {
   return new HttpError(502, NOT_FOUND, { details: { sandboxId } });
 }
 

@@ -1,3 +1,4 @@
+import { NOT_FOUND, stoppedSandbox } from "../e2b/errors.ts";
 import { enterRelay } from "../e2b/relay.ts";
 import { MembershipRefused } from "../hop/dialer.ts";
 import { MuxStream, SessionLost } from "../hop/mux/stream.ts";
@@ -228,6 +229,9 @@ export class UpstreamPool {
       slot.release();
       workloads.leave(target.workload);
       signal?.throwIfAborted();
+      if (relayed && error instanceof HttpError && error.message === NOT_FOUND) {
+        throw stoppedSandbox(relayed.id);
+      }
       if (timeout.signal.reason instanceof UpstreamFull) throw timeout.signal.reason;
       if (error instanceof HttpError) throw error;
       const options = { cause: error };

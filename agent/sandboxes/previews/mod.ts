@@ -92,6 +92,7 @@ export class Previews implements Feature {
     }
     this.#groups = groups;
     if (this.#changes.size > 0) await this.options.manager.syncRoutes();
+    await this.#relays.retain(own);
   }
 
   /** Returns this node's sandboxes that E2B's clients have claimed. One without a network has no previews. */

@@ -2,13 +2,14 @@ import { RELAY_KEY_LENGTH, type RelayKeys } from "../../../runtime/contract/rela
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import type { Helpers } from "../../../runtime/sandbox/helpers.ts";
+import { NOT_FOUND } from "../../proxy/e2b/errors.ts";
 import { DEFAULT_LIMITS, type SleepingWorkloads } from "../../proxy/mod.ts";
 import type { Sandbox, Sandboxes } from "../pools/sandboxes.ts";
 
 export interface RelaysOptions {
   sleeping: SleepingWorkloads;
   helpers: Pick<Helpers, "of">;
-  sandboxes: Pick<Sandboxes, "resume">;
+  sandboxes: Pick<Sandboxes, "find" | "resume">;
   log: Log;
 }
 
@@ -38,16 +39,25 @@ export class Relays {
     this.#options = options;
   }
 
-  /** Forgets all other sandboxes. Calls must not overlap. */
+  /** Prepares the relays of these sandboxes, before they get routes. Calls must not overlap. A sandbox can have the address of one that has ended. */
   async follow(all: readonly Previewed[]): Promise<void> {
+    await this.#forgetOthers(all, (address) => all.some((each) => each.address === address));
+    await Promise.all(all.map((each) => this.#hold(each)));
+  }
+
+  /** Forgets all other sandboxes. Their routes must be gone, or the proxy would wait for them to wake. */
+  retain(all: readonly Previewed[]): Promise<void> {
+    return this.#forgetOthers(all, () => true);
+  }
+
+  async #forgetOthers(all: readonly Previewed[], isDue: (address?: string) => boolean): Promise<void> {
     const ids = new Set(all.map(({ sandbox }) => sandbox.id));
     for (const [id, relay] of this.#relays) {
-      if (ids.has(id)) continue;
+      if (ids.has(id) || !isDue(relay.heldAt)) continue;
       this.#relays.delete(id);
-      if (relay.heldAt) await this.#options.sleeping.refuse(relay.heldAt, "the sandbox has ended");
+      if (relay.heldAt) await this.#options.sleeping.refuse(relay.heldAt, NOT_FOUND);
       await this.#release(relay);
     }
-    await Promise.all(all.map((each) => this.#hold(each)));
   }
 
   keysOf(id: string): RelayKeys | undefined {
@@ -72,12 +82,16 @@ export class Relays {
     const { sleeping, helpers, sandboxes, log } = this.#options;
     const warn = onFailure(log).warn("cannot open the previews of a sandbox", { id: sandbox.id });
     using scope = new AbortScope([], { timeoutMs: DEFAULT_LIMITS.wakeTimeoutMs });
+    // The requests for a sandbox that has ended wait until `retain` refuses them.
+    const hasEnded = () => sandboxes.find(sandbox.id) === undefined;
+    if (hasEnded()) return;
     try {
       if (sandbox.claim.e2b?.autoResume) await sandboxes.resume(sandbox.id);
       if (!sandbox.workload.address) throw new Error("it has no network");
       await helpers.of(sandbox.id).openRelay(relay.keys, scope.signal);
       await this.#release(relay, sandbox.workload.address);
     } catch (error) {
+      if (hasEnded()) return;
       warn(error);
       if (relay.heldAt) await sleeping.refuse(relay.heldAt, "the sandbox does not respond").catch(warn);
     }

@@ -9,7 +9,7 @@ import { Relays, type RelaysOptions } from "./relays.ts";
 function scene({ autoResume = false } = {}) {
   const calls: string[] = [];
   const held = new Map<string, () => void>();
-  const state = { address: "10.0.0.2", answers: true };
+  const state = { address: "10.0.0.2", answers: true, hasEnded: false };
   const record = (call: string) => Promise.resolve(void calls.push(call));
   const sandbox = fake<Sandbox>({
     id: "s",
@@ -30,7 +30,10 @@ function scene({ autoResume = false } = {}) {
     helpers: {
       of: () => ({ openRelay: () => state.answers ? record("open") : Promise.reject(new Error("silent")) }),
     },
-    sandboxes: { resume: () => record("resume").then(() => true) },
+    sandboxes: {
+      find: () => state.hasEnded ? undefined : sandbox,
+      resume: () => record("resume").then(() => true),
+    },
     log: recordingLog(),
   }));
   return {
@@ -41,6 +44,9 @@ function scene({ autoResume = false } = {}) {
       );
       return calls.splice(0);
     },
+    relays,
+    held,
+    calls,
     async request(address = state.address): Promise<string[]> {
       held.get(address)?.();
       await until("the request goes on", () => /^re(lease|fuse)/.test(calls.at(-1) ?? ""));
@@ -75,9 +81,21 @@ Deno.test("a helper that fails refuses the held requests, and the next request t
   assert.deepEqual(await request(), ["open", "release 10.0.0.2 10.0.0.2"]);
 });
 
-Deno.test("an ended sandbox leaves no hold on its address", async () => {
-  const { follow } = scene();
+Deno.test("an ended sandbox gets no helper, and its address is released only after its route is gone", async () => {
+  const { state, follow, relays, held, calls } = scene();
   await follow({});
-  assert.deepEqual(await follow(), ["refuse 10.0.0.2", "release 10.0.0.2 10.0.0.2"]);
+  state.hasEnded = true;
+  held.get(state.address)?.();
   assert.deepEqual(await follow(), []);
+  await relays.retain([]);
+  assert.deepEqual(calls, ["refuse 10.0.0.2", "release 10.0.0.2 10.0.0.2"]);
+});
+
+Deno.test("a sandbox that has the address of an ended one keeps its hold", async () => {
+  const { follow, relays, calls } = scene();
+  await follow({});
+  const next = [{ sandbox: fake<Sandbox>({ id: "t" }), address: "10.0.0.2", isPaused: false }];
+  await relays.follow(next);
+  await relays.retain(next);
+  assert.deepEqual(calls, ["refuse 10.0.0.2", "release 10.0.0.2 10.0.0.2", "hold 10.0.0.2"]);
 });
