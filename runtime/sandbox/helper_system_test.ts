@@ -120,6 +120,9 @@ Deno.test("the helper", async (t) => {
     await helper.writeFile(`${dir}/link`, { data: [data.subarray(0, 7), data.subarray(7)], signal });
     assert.ok((await readWhole(helper, path)).equals(data));
     assert.equal((await Deno.stat(path)).mode, 0o100750);
+    await Deno.symlink("later", `${dir}/dangling`);
+    await helper.writeFile(`${dir}/dangling`, { data: [Uint8Array.of(97)], signal });
+    assert.equal(await Deno.readTextFile(`${dir}/later`), "a");
     for (const name of namesIn(dir)) await Deno.remove(`${dir}/${name}`);
   });
 

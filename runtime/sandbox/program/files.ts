@@ -11,6 +11,8 @@ import { checked, cString, libc, O_CLOEXEC, O_NOCTTY, O_NONBLOCK } from "./syste
 import { locate, type User } from "./users.ts";
 
 const AT_EMPTY_PATH = 0x1000, STATX_TYPE = 1, STATX_SIZE = 0x200, S_IFMT = 0o170000, S_IFREG = 0o100000;
+/** The limit of Linux; see path_resolution(7). */
+const MAX_LINK_HOPS = 40;
 /** Size up to which a file is read with a small buffer, in bytes. Allocating a large one takes longer than the read. */
 const SMALL_FILE_BYTES = 8 << 10;
 
@@ -36,14 +38,14 @@ export async function readFile(path: string, call: Call): Promise<void> {
 
 /**
  * Creates or replaces a regular file, once all of its content has arrived. Follows symbolic links, and keeps the owner
- * and the permissions of the old file. Nothing is synced, because a sandbox does not outlive its node.
+ * and the permissions of the old file. Only a pause syncs it.
  */
 export async function writeFile(upload: Upload, call: Call): Promise<{ path: string }> {
   const { path, owner } = locate(upload);
   const old = statIfExists(path);
   if (old !== undefined && !old.isFile) throw notRegular();
-  const target = old === undefined ? path : Deno.realPathSync(path);
-  if (upload.makesParents && old === undefined) makeDirectories(parentOf(path), owner);
+  const target = linkTarget(path);
+  if (upload.makesParents && old === undefined) makeDirectories(parentOf(target), owner);
   const draft = `${parentOf(target)}/.upload-${old ? "over" : "new"}-${crypto.randomUUID()}`;
   using file = Deno.openSync(draft, { write: true, createNew: true, mode: old ? 0o600 : 0o644 });
   try {
@@ -93,6 +95,14 @@ export function diskSpace(): { usedBytes: number; totalBytes: number } {
   checked(libc.statvfs(cString("/"), status));
   const [, blockBytes, blocks, free] = Array.from(status, Number);
   return { usedBytes: (blocks - free) * blockBytes, totalBytes: blocks * blockBytes };
+}
+
+/** Returns the path at the end of a chain of symbolic links, which need not exist. */
+function linkTarget(path: string, hopsLeft = MAX_LINK_HOPS): string {
+  if (!statIfExists(path, Deno.lstatSync)?.isSymlink) return path;
+  if (hopsLeft === 0) throw new RuntimeError("invalid", "it has too many symbolic links");
+  const next = Deno.readLinkSync(path);
+  return linkTarget(next.startsWith("/") ? next : `${parentOf(path)}/${next}`, hopsLeft - 1);
 }
 
 function makeDirectories(path: string, owner: User | undefined): void {
