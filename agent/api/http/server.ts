@@ -30,7 +30,12 @@ export async function listenHttp(app: App, options: HttpListenerOptions): Promis
       const host = plainAddress((incoming as IncomingMessage).socket.remoteAddress ?? "");
       const { app: chosen = app, accepted = () => {} } = routed.get(incoming) ?? {};
       const body = { [Symbol.asyncIterator]: () => incoming.iterator({ destroyOnReturn: false }) };
-      const cut = () => void outgoing.destroy();
+      const cut = (): void => {
+        // In HTTP/1.0 without TLS, a normal close would mark the end of a complete body.
+        const { httpVersion, socket } = incoming as IncomingMessage;
+        if (httpVersion === "1.0" && options.tls === undefined) socket.resetAndDestroy();
+        outgoing.destroy();
+      };
       const send: Bindings["send"] = (bytes, headers) => {
         (outgoing as ServerResponse).writeHead(200, headers).end(bytes);
         return RESPONSE_ALREADY_SENT;

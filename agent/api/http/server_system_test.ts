@@ -159,3 +159,19 @@ Deno.test("a connection serves several requests, and is closed if it is idle or 
   await assertSettles(answers, "the connections are closed");
   assert.deepEqual((await answers).map((text) => text.split("page").length - 1), [2, 0, 0]);
 });
+
+Deno.test("a body that is cut off does not look complete, also in HTTP/1.0", async () => {
+  const address = { host: "127.0.0.1", port: 0 };
+  let cut = () => {};
+  const cutting = new Hono<{ Bindings: Bindings }>().get("/", (c) => {
+    cut = c.env.cut;
+    return c.body(new ReadableStream({ start: (controller) => controller.enqueue(Uint8Array.of(97)) }));
+  });
+  await using listener = await listenHttp(cutting, { address, log: silentLog });
+  for (const version of ["--http1.0", "--http1.1"]) {
+    const args = ["-sN", version, `http://127.0.0.1:${listener.address.port}/`];
+    const curl = new Deno.Command("curl", { args, stdout: "piped" }).spawn();
+    for await (const _ of curl.stdout) cut();
+    assert.notEqual((await curl.status).code, 0, version);
+  }
+});
