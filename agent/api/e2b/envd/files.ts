@@ -32,7 +32,7 @@ export function upload(c: AppContext, steps: Steps): Promise<Response> {
   return receive(async ({ data: body, signal }) => {
     const receipts: string[] = [];
     let bytes = 0;
-    for await (const { name, data } of filesIn(c, decoded(body, c.req.header("content-encoding")))) {
+    for await (const { name, data } of filesIn(c, body)) {
       if (bytes > MAX_RECEIPT_BYTES) {
         throw new HttpError(
           413,
@@ -54,7 +54,14 @@ async function* filesIn(
   body: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<{ name: string; data: AsyncIterable<Uint8Array> }> {
   const { path = "" } = queryOf(c), type = c.req.header("content-type") ?? "";
-  if (/^application\/octet-stream(;|$)/i.test(type)) return yield { name: path, data: body };
+  const encoding = c.req.header("content-encoding") ?? "identity";
+  if (/^application\/octet-stream(;|$)/i.test(type)) {
+    return yield { name: path, data: decoded(body, encoding) };
+  }
+  // The checksum of gzip comes last, when the form's files would have been stored.
+  if (encoding !== "identity") {
+    throw cannot(ACTION, "invalid", "only application/octet-stream can be compressed");
+  }
   const [, boundary] = /^multipart\/form-data;.*\bboundary="?([^";]{1,70})/i.exec(type) ?? [];
   if (boundary === undefined) {
     throw cannot(ACTION, "invalid", "its type must be application/octet-stream or multipart/form-data");
@@ -72,7 +79,7 @@ async function* filesIn(
   }
 }
 
-function decoded(body: AsyncIterable<Uint8Array>, encoding = "identity"): AsyncIterable<Uint8Array> {
+function decoded(body: AsyncIterable<Uint8Array>, encoding: string): AsyncIterable<Uint8Array> {
   if (encoding === "identity") return body;
   if (encoding !== "gzip") throw cannot(ACTION, "invalid", "its encoding must be gzip or identity");
   // Unlike a DecompressionStream, this inflates no more than its reader takes. The reader gets any error.

@@ -50,6 +50,11 @@ export async function* formParts(
     }
     return text.toString();
   };
+  async function* content(): AsyncGenerator<Buffer> {
+    yield* until(delimiter);
+    while (held.length < 2) await fill();
+    if (!/^(--|\r\n)/.test(held.toString("latin1", 0, 2))) throw malformed("a file contains its boundary");
+  }
 
   await textUntil(delimiter);
   for (;;) {
@@ -59,7 +64,7 @@ export async function* formParts(
       /\r\ncontent-disposition:[ \t]*form-data([^\r\n]*)/i.exec(await textUntil(BLANK_LINE)) ?? [];
     const { name, filename } = parametersOf(parameters ?? "");
     if (name === undefined) throw malformed("a part has no name");
-    yield { name, filename, data: until(delimiter) };
+    yield { name, filename, data: content() };
   }
   // The connection can serve another request only once this one has been read.
   while (!(await source.next()).done);

@@ -39,6 +39,13 @@ Deno.test("a form has the same files however it is split, and a form that is cut
   }
 });
 
+Deno.test("a file that contains the boundary is rejected, not shortened", async () => {
+  const body = '--end\r\nContent-Disposition: form-data; name="file"\r\n\r\none\r\n--ending\r\n--end--';
+  const complete: string[][] = [];
+  await assert.rejects(parse(Buffer.from(body), "end", complete), /contains its boundary/);
+  assert.deepEqual(complete, []);
+});
+
 Deno.test("a part needs a name, and headers of a limited size", async () => {
   await assert.rejects(parse(Buffer.from("--end\r\n\r\ntext\r\n--end--"), "end"), /has no name/);
   const long = Buffer.from(`--end\r\n${"x".repeat(2 * MAX_PART_HEADER_BYTES)}`);
