@@ -125,7 +125,9 @@ export function missingRight(
     return `it needs the role "${rule.role}", and "${name}" has the role "${role}"`;
   }
   if (scope === undefined) return undefined;
-  if (rule.scope === undefined) return `the token "${name}" can only use the workloads of "${scope}"`;
+  if (rule.scope === undefined) {
+    return `the token "${name}" can only use the workloads of "${scope}", and this call needs a token without a scope`;
+  }
   if (!rule.needsDataRight || principal.managesData) return undefined;
   return `the token "${name}" has no right to secrets, backups and volume data; ` +
     `an administrator can grant it with "${commandLine`hypercore token update ${name} --data`}"`;

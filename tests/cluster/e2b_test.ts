@@ -140,9 +140,14 @@ Deno.test({
     async () => {
       const own = await Sandbox.create(bolt);
       assert.deepEqual(await idsOf(bolt), [own.sandboxId]);
-      await assert.rejects(Sandbox.create("acme-base", bolt), /no pool with this name/);
-      for (const use of [Sandbox.connect, Sandbox.getInfo, Sandbox.pause, Sandbox.getMetrics]) {
-        await assert.rejects(use.call(Sandbox, sandboxId, bolt), { name: "SandboxNotFoundError" });
+      await assert.rejects(
+        Sandbox.create("acme-base", bolt),
+        /no pool with this name; it can use bolt-base$/,
+      );
+      for (const use of ["connect", "getInfo", "pause", "getMetrics"] as const) {
+        await assert.rejects(Reflect.apply(Sandbox[use], Sandbox, [sandboxId, bolt]), {
+          name: "SandboxNotFoundError",
+        });
       }
       assert.equal(await Sandbox.kill(sandboxId, bolt), false);
       for (

@@ -21,7 +21,7 @@ import { Listing, MAX_PAGE_SIZE } from "./listing.ts";
 
 const EVERYWHERE = "0.0.0.0/0";
 /** Without a domain, an SDK would send a sandbox's id and traffic token to E2B's own hosts. */
-const NO_DOMAIN = "previews-are-off.invalid";
+const NO_DOMAIN = "e2b-hosts-is-off.invalid";
 const BODY = { mayBeEmpty: true, prepare: withoutLacks };
 
 export interface LifecycleOptions {

@@ -3,6 +3,7 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import { PoolRecordSchema } from "../../../proto/gen/hypercore/v1/pool_pb.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import { excerpt } from "../../../runtime/lib/text.ts";
+import { someOf } from "../../../runtime/lib/wording/repeats.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records } from "../../cluster/records/records.ts";
 
@@ -61,7 +62,9 @@ export class PoolRecords {
       const names = matches.map(({ name }) => name).sort().join(", ");
       throw cannot(action, "invalid", `it could be any of ${names}; give the whole name`);
     }
-    const remedy = '"hypercore spawn IMAGE --name NAME --pool N" creates one';
+    const remedy = pools.length > 0
+      ? `it can use ${someOf(pools.map(({ name }) => name).sort())}`
+      : 'an administrator creates one in its scope with "hypercore spawn IMAGE --name NAME --pool N"';
     throw cannot(action, "not-found", `this token has access to no pool with this name; ${remedy}`);
   }
 

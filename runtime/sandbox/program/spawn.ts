@@ -79,7 +79,10 @@ export function spawn(
   if (error !== 0) {
     const { code, reason } = systemError(error);
     // `not-found` would tell a client that its sandbox is gone.
-    throw new RuntimeError(code === "not-found" || code === "denied" ? "invalid" : code, reason);
+    if (code === "not-found") {
+      throw new RuntimeError("invalid", `${reason}; the pool's image must have this program`);
+    }
+    throw new RuntimeError(code === "denied" ? "invalid" : code, reason);
   }
   undo.move();
   return { pid: pid[0], ...streams };
