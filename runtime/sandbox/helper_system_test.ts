@@ -42,7 +42,7 @@ Deno.test("the helper", async (t) => {
   await t.step("says why a command cannot start, and leaks no descriptors", async () => {
     const count = async () => (await runScript(helper, "sleep 0.05; ls /proc/$PPID/fd | wc -l")).stdout;
     const before = await count();
-    const message = 'Cannot run "missing-program": no such file or directory';
+    const message = /^Cannot run "missing-program": no such file or directory; the pool's image must have/;
     await assert.rejects(helper.start({ args: ["missing-program"], stdin: true }, signal), {
       code: "invalid",
       message,
