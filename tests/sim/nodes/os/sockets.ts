@@ -1,5 +1,6 @@
 /** The sockets of `node:net` and of Deno, on the simulated network. @module */
 import { EventEmitter, on, once } from "node:events";
+import http from "node:http";
 import net from "node:net";
 import { Duplex } from "node:stream";
 import { nodeStream } from "../../../../gossip/net/node_stream.ts";
@@ -105,7 +106,7 @@ class Server extends EventEmitter {
     return this.#bound?.addr;
   }
 
-  close(done: () => void): void {
+  close(done = () => {}): void {
     this.#bound?.close();
     this.emit("close");
     Process.current.after(0, done);
@@ -119,6 +120,8 @@ export function installSockets(): void {
     createServer: (accept: object | (() => void)) =>
       typeof accept === "function" ? new Server().on("connection", accept as () => void) : new Server(),
   });
+  // The simulated clients do not speak HTTP/1.1, so its servers only occupy their ports.
+  Object.assign(http, { createServer: () => new Server() });
   Object.assign(Deno, {
     connect,
     listenDatagram,
