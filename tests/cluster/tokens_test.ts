@@ -528,7 +528,7 @@ async function beginRequest(
   const closed = new Promise((resolve) => socket.once("close", resolve));
   socket.write(
     `POST ${path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer ${token}\r\nExpect: 100-continue\r\n` +
-      `Content-Type: application/${type}\r\nContent-Length: ${body.length}\r\n\r\n`,
+      `Connection: close\r\nContent-Type: application/${type}\r\nContent-Length: ${body.length}\r\n\r\n`,
   );
   await once(socket, "data");
   return async () => {
