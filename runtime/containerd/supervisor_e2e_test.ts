@@ -80,7 +80,8 @@ Deno.test("only a private database without foreign records is erased", async () 
   );
   assert.match(await eraseDatabase(options) ?? "", /container "web"/);
   await change(async (client) => {
-    await client.namespaces.create({ namespace: { name: "other" } });
+    // The deleted container's marker lasts only until containerd reuses its page, so this record has one too.
+    await client.namespaces.create({ namespace: { name: "other", labels: { note: "SECRET=marker" } } });
     await client.containers.delete({ id: "web" });
   });
   assert.match(await eraseDatabase(options) ?? "", /namespace "other"/);
