@@ -29,7 +29,11 @@ export class Helper extends Steps {
   #wideCalls = 0;
   #relayKeys: RelayKeys | undefined;
 
-  constructor(openSession: (signal: AbortSignal) => Promise<HelperSession>) {
+  /** `onRelayLost` gets the error if a new helper cannot open the relay again. */
+  constructor(
+    openSession: (signal: AbortSignal) => Promise<HelperSession>,
+    private readonly onRelayLost?: (error: unknown) => void,
+  ) {
     super();
     this.#openSession = openSession;
   }
@@ -118,8 +122,10 @@ export class Helper extends Steps {
     scope.signal.addEventListener("abort", () => connection.close(helperError("does not answer")));
     if (this.#closing.signal.aborted) connection.close(this.#closing.signal.reason);
     await connection.start();
-    // If this fails, the proxy reports that it cannot reach the sandbox.
-    if (this.#relayKeys) this.openRelay(this.#relayKeys, this.#closing.signal).catch(() => {});
+    const { signal } = this.#closing;
+    if (this.#relayKeys) {
+      this.openRelay(this.#relayKeys, signal).catch((error) => signal.aborted || this.onRelayLost?.(error));
+    }
     return connection;
   }
 }

@@ -4,8 +4,10 @@ import assert from "node:assert/strict";
 import { seededRandom } from "../../gossip/mod.ts";
 import { FakeTime } from "../../tests/support/fake_time.ts";
 import { SEED } from "../../tests/support/seed.ts";
+import { RELAY_KEY_LENGTH } from "../contract/relay.ts";
 import { nextTurn } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { silentLog } from "../lib/log.ts";
 import { encodeJson, HELPER_VERSION, MAX_PROCESSES, WINDOW_BYTES } from "./calls.ts";
 import { FRAMES_PER_SECOND, MAX_CALLS } from "./connection.ts";
 import { encodeFrame, type Frame, MAX_DATA_BYTES, MAX_REQUEST_BYTES } from "./frames.ts";
@@ -213,6 +215,25 @@ Deno.test("forgetting a sandbox fails its calls, and disposal leaves its helper 
   helpers[Symbol.dispose]();
   await assert.rejects(outcome(b), { code: "unavailable" });
   assert.equal(sessions.b.isKilled, false);
+});
+
+Deno.test("a relay that a new helper cannot open again is logged", async () => {
+  using time = new FakeTime();
+  const error = { code: "precondition", reason: "address in use" };
+  const sessions = [answering([["end", {}]]).session, answering([["end", { error }]]).session];
+  const [first] = sessions, warned = Promise.withResolvers<unknown>();
+  using helpers = new Helpers(
+    { openHelper: () => Promise.resolve(sessions.splice(0, 1)[0]) },
+    { ...silentLog, warn: (...line) => warned.resolve(line) },
+  );
+  await helpers.of("a").openRelay({
+    greeting: "0".repeat(RELAY_KEY_LENGTH),
+    answer: "1".repeat(RELAY_KEY_LENGTH),
+  }, deadline());
+  await first[Symbol.asyncDispose]();
+  await time.tick(1_000);
+  await helpers.of("a").ready(deadline());
+  assert.match(JSON.stringify(await warned.promise), /cannot reopen the previews.*"a".*address in use/);
 });
 
 Deno.test("an interruption fails the open calls and those that wait for the helper, but no later call", async () => {

@@ -6,6 +6,7 @@
 
 import type { ContainerEngine } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { type Log, onFailure, silentLog } from "../lib/log.ts";
 import { Helper } from "./helper.ts";
 
 /** The helpers of a node's containers. Disposal leaves them running, and the next agent resumes them. */
@@ -13,7 +14,7 @@ export class Helpers implements Disposable {
   readonly #engine: Pick<ContainerEngine, "openHelper">;
   readonly #byId = new Map<string, Helper>();
 
-  constructor(engine: Pick<ContainerEngine, "openHelper">) {
+  constructor(engine: Pick<ContainerEngine, "openHelper">, private readonly log: Log = silentLog) {
     this.#engine = engine;
   }
 
@@ -21,7 +22,11 @@ export class Helpers implements Disposable {
   of(id: string): Helper {
     return this.#byId.getOrInsertComputed(
       id,
-      () => new Helper((signal) => this.#engine.openHelper(id, signal)),
+      () =>
+        new Helper(
+          (signal) => this.#engine.openHelper(id, signal),
+          onFailure(this.log).warn("cannot reopen the previews of a sandbox", { id }),
+        ),
     );
   }
 

@@ -183,6 +183,11 @@ export async function checkUsers(helper: Helper): Promise<void> {
     /^Uid:(\s1000){4}\nGid:(\s1001){4}\n.*^Groups:\s+(7 1001|1001 7) ?\n.*^CapPrm:\s0+\nCapEff:\s0+\n/ms,
   );
   assert.equal(await output("id -u; busybox id -g", { user: "root" }), "0\n0\n");
+  await runScript(helper, "busybox mv /etc/passwd /etc/passwd.kept; busybox mkdir /etc/passwd");
+  await assert.rejects(output("id -u"), /\/etc\/passwd is unreadable/);
+  await runScript(helper, "busybox rmdir /etc/passwd");
+  assert.equal(await output("id -u"), "0\n");
+  await runScript(helper, "busybox mv /etc/passwd.kept /etc/passwd");
 }
 
 /** Checks that a helper is replaced after the sandbox has killed it, and after the sandbox has written to its pipe. */

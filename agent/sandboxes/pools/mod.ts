@@ -79,7 +79,7 @@ export function openPools(node: NodeContext, options: PoolsOptions): Pools {
   let wake = (): void => {};
   const suspendedScope = (name: string) =>
     scopesOf(cluster.records, name).find(({ isSuspended }) => isSuspended)?.scope;
-  const helpers = stack.use(new Helpers(engine));
+  const helpers = stack.use(new Helpers(engine, log));
   const refills = stack.use(
     new Refills({
       records,

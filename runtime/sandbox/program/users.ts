@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../lib/errors.ts";
 import type { Place } from "../calls.ts";
 import { checked, libc } from "./system.ts";
 
@@ -82,7 +82,9 @@ function setGroups(ids: Uint32Array<ArrayBuffer>): void {
 function rows(file: string): string[][] {
   try {
     return Deno.readTextFileSync(file).split("\n").map((line) => line.split(":"));
-  } catch {
-    return [];
+  } catch (error) {
+    // Without its users, a command would run as root, so only a missing file counts as empty.
+    if (error instanceof Deno.errors.NotFound) return [];
+    throw new RuntimeError("failed", `${file} is unreadable: ${reasonOf(error)}`);
   }
 }
