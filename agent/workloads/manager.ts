@@ -1,9 +1,8 @@
-import { isDeepStrictEqual } from "node:util";
 import { isOneOf } from "../../runtime/lib/one_of.ts";
 import { untilAborted } from "../../runtime/lib/async.ts";
 import type { BackupPolicy, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { PreviewRequest, PreviewResponse } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import type { ClaimRules, Containment } from "../../runtime/contract/network_rules.ts";
+import type { ClaimRules } from "../../runtime/contract/network_rules.ts";
 import type { ContainerEngine, CreateOptions, Footprint } from "../../runtime/engine.ts";
 import { cannot, RuntimeError } from "../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../runtime/volumes/generated_names.ts";
@@ -13,7 +12,6 @@ import { parseBackup } from "../spec/backup_plan.ts";
 import { type LimitUse, MAX_GRACE_MS } from "../spec/limits.ts";
 import { parseIdOrName, parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
-import { owningApplication } from "../spec/replica_name.ts";
 import { isOfGroup } from "../spec/service_groups.ts";
 import type { Admission, Capacity, Usage } from "./admission.ts";
 import { WorkloadContext, type WorkloadManagerOptions } from "./context.ts";
@@ -32,12 +30,13 @@ import { backupLabels, requestLabels, SEALED_LABEL, UNNAMED_LABELS } from "./lab
 import { type PauseWork, type ResumingWork, whilePaused } from "./pause.ts";
 import { preview } from "./preview.ts";
 import { domainUrl, workloadUrl } from "./routes.ts";
+import { RuleUpdates } from "./rule_updates.ts";
 import { pauseSandbox, resumeSandbox } from "./sandbox_pause.ts";
 import { ScopeSuspension } from "./scope_suspension.ts";
 import { shutDown } from "./shutdown.ts";
 import { Sleeper } from "./sleep/mod.ts";
 import { allocationOf } from "./sleep/sleep_plan.ts";
-import { checkNode, dryRun, networkRulesFor, spawnWorkload, type WorkloadStart } from "./spawner.ts";
+import { checkNode, dryRun, spawnWorkload, type WorkloadStart } from "./spawner.ts";
 import { findListeners } from "./health/listeners.ts";
 import { findDatabaseServers } from "./shared_data.ts";
 import { changeSources } from "./source_changes.ts";
@@ -69,8 +68,7 @@ export class WorkloadManager implements AsyncDisposable {
   readonly #suspension: ScopeSuspension;
   readonly #sleeper: Sleeper;
   readonly #expiry: Expiry;
-  /** Workloads with a queued check of their containment. One is enough, and more would fill the queue. */
-  readonly #awaitingContainment = new WeakSet<Workload>();
+  readonly #rules: RuleUpdates;
   #supervising?: Promise<void>;
 
   constructor(options: WorkloadManagerOptions) {
@@ -78,6 +76,7 @@ export class WorkloadManager implements AsyncDisposable {
     this.#supervisor = new Supervisor(this.#context);
     this.#sleeper = new Sleeper(this.#context);
     this.#expiry = new Expiry(this.#context);
+    this.#rules = new RuleUpdates(this.#context);
     this.#suspension = new ScopeSuspension(this.#context, {
       supervisor: this.#supervisor,
       expiry: this.#expiry,
@@ -186,79 +185,19 @@ export class WorkloadManager implements AsyncDisposable {
     this.#context.emit("connections-dropped", id, reason);
   }
 
-  /**
-   * Applies the network rules of the current policies to all workloads, in the background. `isFirst` says
-   * that no rules have changed since this agent took over the running containers, so their current rules need
-   * not be read again.
-   */
-  applyNetworkPolicies({ isFirst = false } = {}): void {
-    const context = this.#context;
-    for (const workload of context.workloads.values()) {
-      context.background("cannot change the network rules of a workload", workload.id, () => {
-        return context.queue.run(workload.id, () => this.#applyNetworkPolicy(workload, { isFirst }));
-      });
-    }
+  /** See {@linkcode RuleUpdates.applyPolicies}. */
+  applyNetworkPolicies(options?: { isFirst?: boolean }): void {
+    this.#rules.applyPolicies(options);
   }
 
-  /** Applies changes of containment to the workloads of an application, or to all, in the background. */
+  /** See {@linkcode RuleUpdates.applyContainment}. */
   applyContainment(application?: string): void {
-    const context = this.#context;
-    for (const workload of context.workloads.values()) {
-      const isMeant = application === undefined || owningApplication(workload.spec) === application;
-      if (!isMeant || this.#awaitingContainment.has(workload)) continue;
-      this.#awaitingContainment.add(workload);
-      const apply = async (): Promise<void> => {
-        this.#awaitingContainment.delete(workload);
-        const applied = workload.container?.networkRules?.containment;
-        if (isDeepStrictEqual(applied, this.#containmentOf(workload, applied))) return;
-        await this.#applyNetworkPolicy(workload);
-      };
-      context.background("cannot change the containment of a workload", workload.id, () => {
-        return context.queue.run(workload.id, apply).finally(() =>
-          this.#awaitingContainment.delete(workload)
-        );
-      });
-    }
+    this.#rules.applyContainment(application);
   }
 
-  /**
-   * Restricts a running sandbox by the rules of its claim, and resolves once they are in force. They are stored with
-   * the container, so they also apply after each later start.
-   */
-  async restrictEgress(workload: Workload, claimed: ClaimRules): Promise<void> {
-    const { queue, options: { later } } = this.#context;
-    if (workload.spec.networkMode?.type === "host") {
-      throw cannot("restrict the sandbox's egress", "invalid", "its pool uses the node's network");
-    }
-    await queue.run(workload.id, () => this.#applyNetworkPolicy(workload, { claimed }));
-    await later.discovery?.sendClients();
-    if (workload.phase === "running" && workload.container?.networkRules?.claimed !== undefined) return;
-    throw cannot("restrict the sandbox's egress", "unavailable", "it has stopped");
-  }
-
-  /** Returns the containment that a container needs. It keeps the `applied` one until the cluster's records are open. */
-  #containmentOf({ record }: Workload, applied: Containment | undefined): Containment | undefined {
-    const { apps } = this.#context.options.later;
-    return apps === undefined ? applied : apps.containmentOf(record.request, { wasFree: !applied });
-  }
-
-  async #applyNetworkPolicy(
-    workload: Workload,
-    { isFirst, claimed }: { isFirst?: boolean; claimed?: ClaimRules } = {},
-  ): Promise<void> {
-    const { engine, log, policies } = this.#context.options;
-    const { id, record } = workload;
-    if (workload.phase === "stopping" || this.find(id) !== workload) return;
-    const { own } = await policies.choose(record.request);
-    const { networkRules } = isFirst && workload.container || await engine.get(id);
-    const containment = this.#containmentOf(workload, networkRules?.containment);
-    const ofPolicies = policies.networkRules(own, claimed ?? networkRules?.claimed);
-    const rules = networkRulesFor(workload.spec, { ofPolicies, containment });
-    if (JSON.stringify(networkRules) === JSON.stringify(rules)) return;
-    await engine.setNetworkRules(id, rules);
-    workload.container &&= { ...workload.container, networkRules: rules };
-    this.#context.options.onChange();
-    if (claimed === undefined) log.info("network rules of a workload changed", { id });
+  /** See {@linkcode RuleUpdates.restrictEgress}. */
+  restrictEgress(workload: Workload, claimed: ClaimRules): Promise<void> {
+    return this.#rules.restrictEgress(workload, claimed);
   }
 
   /** Stops and removes a workload. Throws `not-found`. */
