@@ -27,7 +27,7 @@ const AGENT: Groups = {
   "Domains and certificates:":
     "cluster-base-url acme acme-email acme-eab acme-ca acme-dns-command hsts cluster-tls-cert cluster-tls-key",
   "Proxy and ingress:":
-    "floating-address entry-command e2b-hosts trusted-proxy access-log access-log-queries proxy-bind-addr proxy-workers",
+    "floating-address entry-command trusted-proxy access-log access-log-queries proxy-bind-addr proxy-workers",
   "Failover:": "respawn-on-node-failure no-respawn-on-node-failure respawn-quorum failback-after",
   "Connections between nodes:":
     "cluster-bind-addr tunnel profile encrypt identity-key require-signed allow-original-nodes",

@@ -190,7 +190,10 @@ function ipv6Sockets(readTextFile: (path: string) => string): "dual-stack" | "ip
   }
 }
 
-/** Returns the values of the given agent flags that are also cluster settings. */
+/**
+ * Returns the values of the given agent flags that are also cluster settings. `e2b-hosts` has no flag, because only a
+ * running cluster can check it for conflicts.
+ */
 function settingFlags(options: AgentOptions, readTextFile: (path: string) => string): SettingValues {
   const { acmeEab } = options;
   const binding = (text: string) => text.startsWith("@") ? readTextFile(text.slice(1)) : text;
@@ -199,12 +202,11 @@ function settingFlags(options: AgentOptions, readTextFile: (path: string) => str
     "acme-email": options.acmeEmail,
     "acme-eab": acmeEab && orUsageError(() => SETTINGS["acme-eab"].parse(binding(acmeEab)), "--acme-eab"),
     "cluster-base-url": options.clusterBaseUrl,
-    "e2b-hosts": options.e2bHosts,
     "hsts": options.hsts,
     "registry-mirror": options.registryMirror,
     "respawn-on-node-failure": options.respawnOnNodeFailure?.toString(),
     "trusted-proxy": options.trustedProxy,
-  } satisfies Record<keyof SettingValues, unknown>;
+  } satisfies Record<Exclude<keyof SettingValues, "e2b-hosts">, unknown>;
   return Object.fromEntries(
     Object.entries(flags).flatMap(([name, value]) =>
       value?.length ? [[name, [...new Set([value].flat())]]] : []

@@ -370,13 +370,6 @@ function addProxyOptions(command: Command) {
     .addOption(ingressCommandOption())
     .addOption(
       collected(
-        "--e2b-hosts <kind>",
-        "serve E2B's host names below the base URL: api for the calls of its SDKs, previews for the ports of sandboxes (default: neither)",
-        SETTINGS["e2b-hosts"].parse,
-      ),
-    )
-    .addOption(
-      collected(
         "--trusted-proxy <cidr>",
         "trust the X-Forwarded-* and Forwarded headers from load balancers in this address range",
         SETTINGS["trusted-proxy"].parse,

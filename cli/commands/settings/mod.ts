@@ -26,7 +26,7 @@ export function addSettingsCommands(program: Command, io: Io, finish: Finish): v
     .argument("<name>", names)
     .argument(
       "<value...>",
-      "new values, written as for the flag of the same name in `agent --help`; they replace all earlier values",
+      "new values, written as for the flag of the same name in `agent --help`, or api and previews for e2b-hosts; they replace all earlier values",
     )
     .addOption(jsonOption())
     .action(async (name, values, options) =>

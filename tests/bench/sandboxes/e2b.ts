@@ -21,9 +21,8 @@ const BASH = { "bin/bash": { content: '#!/bin/sh\nexec /bin/sh "$@"\n', mode: 0o
 
 export async function measureE2b(): Promise<Row[]> {
   const [mebibytes, files] = [setting("MEBIBYTES", MEBIBYTES), setting("FILES", FILES)];
-  await using agent = await LiveAgent.start({
-    flags: ["--cluster-base-url", DOMAIN, "--e2b-hosts", "previews"],
-  });
+  await using agent = await LiveAgent.start({ flags: ["--cluster-base-url", DOMAIN] });
+  await agent.ok("settings", "set", "e2b-hosts", "previews");
   await agent.load(busyboxImage({ layers: [BASH] }), BENCH_IMAGE);
   const plain = await agent.spawn(BENCH_IMAGE, "--mem", "64", "--cpu", "1", "--ports", "80:8080");
   await using _pool = await fillPool(agent, {
