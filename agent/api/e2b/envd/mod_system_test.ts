@@ -101,6 +101,10 @@ Deno.test("envd's calls", async (t) => {
     const form = '--a\r\nContent-Disposition: form-data; name="file"\r\n\r\npart';
     const type = { "content-type": "multipart/form-data; boundary=a" };
     assert.match(await outcome(post(path, Buffer.from(form), type)), /^400 .*cut off/);
+    assert.match(
+      await outcome(post(path, gzipSync(`${form}\r\n--a--\r\n`), { ...gzip, ...type })),
+      /^400 .*only application\/octet-stream can be compressed/,
+    );
     for (const encoding of ["gzip", "identity"]) {
       const response = await fetch(url + path, { headers: { "accept-encoding": encoding } });
       assert(Buffer.from(await response.bytes()).equals(data));
