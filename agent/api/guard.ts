@@ -1,5 +1,5 @@
 import { isLoopback } from "../../runtime/lib/hosts.ts";
-import { isSameToken } from "./token.ts";
+import { isSameSecret } from "../../runtime/lib/same_secret.ts";
 import type { AccessRule } from "../rpc/access.ts";
 import type { CallLimits } from "./call_limits.ts";
 import type { OpenCall, OpenCalls } from "./open_calls.ts";
@@ -181,7 +181,7 @@ function foreignReason(auth: AuthHeaders, policy: GuardPolicy): string | undefin
 
 /** Returns a {@linkcode GuardPolicy.principalOf} that accepts only `token`, the API token in the data directory. */
 export function localToken(token: string): NonNullable<GuardPolicy["principalOf"]> {
-  return (given) => isSameToken(given, token) ? LOCAL : undefined;
+  return (given) => isSameSecret(given, token) ? LOCAL : undefined;
 }
 
 function authenticate(

@@ -19,6 +19,7 @@ import { sendResponse, type UniversalResponse } from "../rpc/send_response.ts";
 import { recordClientCalls, recordRefusal } from "./audit/record_calls.ts";
 import { takeBulkData, withBulkData } from "./bulk_responses.ts";
 import { MAX_MESSAGE_BYTES } from "./call_limits.ts";
+import { isE2bRequest } from "./e2b/mod.ts";
 import {
   type AccessRefusal,
   authHeaders,
@@ -63,6 +64,8 @@ export const MAX_DEADLINE_MS = 24 * 3_600_000;
  * the stream is reset.
  */
 const ERROR_DELIVERY_MS = 30_000;
+const NOT_FOR_E2B = "Cannot serve E2B's calls on the gRPC port: set E2B_API_URL and E2B_SANDBOX_URL " +
+  "to the agent's HTTP port, which is 8001 by default";
 
 type Request = IncomingMessage | Http2ServerRequest;
 type Response = ServerResponse | Http2ServerResponse;
@@ -169,6 +172,9 @@ async function answer(
   };
   const { headers } = request;
   const handler = options.handlers.get((request.url ?? "").split("?", 1)[0]);
+  if (handler === undefined && isE2bRequest(request)) {
+    return refuse({ code: Code.InvalidArgument, message: NOT_FOR_E2B });
+  }
   const call = handler && callName(handler.method);
   const host = plainAddress(request.socket.remoteAddress ?? "");
   const auth = authHeaders(

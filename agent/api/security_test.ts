@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { type AuthHeaders, authorize, localToken } from "./guard.ts";
 import { ANYONE, LOCAL, type Role } from "../rpc/principal.ts";
-import { isSameToken, loadToken, TOKEN_FILE } from "./token.ts";
+import { loadToken, TOKEN_FILE } from "./token.ts";
 
 const token = "0123456789abcdef";
 const policy = { principalOf: localToken(token), hosts: new Set(["n1", "example.com"]) };
@@ -80,7 +80,6 @@ Deno.test("the guard refuses a missing, wrong, cut or decorated token", () => {
     const isBearer = /^Bearer +\S{1,512}$/.test(authorization ?? "");
     assert.deepEqual([principal, refusal?.kind], [undefined, isBearer ? "wrong-token" : "no-token"]);
   }
-  assert.equal(isSameToken("a", "aa"), false);
 });
 
 Deno.test("each role includes those before it", () => {

@@ -1,5 +1,3 @@
-import { timingSafeEqual } from "node:crypto";
-import { sha256 } from "../../runtime/lib/digests.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { makeDirectory, requirePrivate, writeAtomically } from "../../runtime/lib/files.ts";
 import { decodeText } from "../../runtime/lib/text_files/decode.ts";
@@ -39,11 +37,6 @@ export async function lockToken(dataDir: string): Promise<Disposable | undefined
     throw error;
   }
   return stack.move();
-}
-
-/** Compares two tokens in constant time, even if their lengths differ. */
-export function isSameToken(given: string, wanted: string): boolean {
-  return timingSafeEqual(sha256(given), sha256(wanted));
 }
 
 async function readToken(path: string): Promise<string | undefined> {

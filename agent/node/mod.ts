@@ -240,7 +240,9 @@ export async function startNode(
   const pools: Pools = stack.add(
     openPools(node, { ...machine, cluster, manager, placement, records: desired.pools, adopted }),
   );
-  const { clusterSandboxes } = stack.add(openSandboxCalls(node, { ...machine, cluster, pools, desired }));
+  const { clusterSandboxes } = stack.add(
+    openSandboxCalls(node, { engine: machine.engine, cluster, pools, desired }),
+  );
   const previews = later.previews = stack.add(new Previews(node, { cluster, pools, proxy, manager }));
   const operations = openOperations(node, {
     ...machine,

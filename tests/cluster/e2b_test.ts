@@ -2,7 +2,6 @@
 
 import assert from "node:assert/strict";
 import { CommandExitError, FilesystemEventType, Sandbox, Template } from "e2b";
-import { MAX_WRONG_SIGNATURES } from "../../agent/api/e2b/signed_urls.ts";
 import { SandboxClient } from "../support/sandbox_client.ts";
 import { until } from "../support/until.ts";
 import { NO_IMAGES, startNodes, untilRecordsAgree } from "./nodes.ts";
@@ -123,6 +122,7 @@ Deno.test({
   await t.step("a paused sandbox serves no call until it is resumed, by a client or by a call", async () => {
     assert.deepEqual([await sandbox.pause(), await sandbox.pause()], [true, false]);
     assert.deepEqual(await idsOf({ ...acme, query: { state: ["paused"] } }), [sandboxId]);
+    assert.equal((await sandbox.getInfo()).endAt.getUTCFullYear(), 9999);
     await assert.rejects(commands.run("true"), /it is paused/);
     assert.deepEqual(await sandbox.getMetrics(), []);
     await sandbox.connect();
@@ -162,6 +162,17 @@ Deno.test({
       );
     },
   );
+
+  await t.step("a wrong port or key gets an error with the variable to change", async () => {
+    const apiUrl = `http://127.0.0.1:${n1.running.apiAddress.port}`;
+    await assert.rejects(Sandbox.create({ ...acme, apiUrl }), /set E2B_API_URL .* HTTP port/);
+    for (const apiKey of ["e2b_0123456789abcdef", "two words"]) {
+      await assert.rejects(
+        Sandbox.create({ ...acme, apiKey }),
+        /E2B_API_KEY must be .*hypercore token create/,
+      );
+    }
+  });
 
   await t.step("what Hypercore lacks is named", async () => {
     await assert.rejects(sandbox.createSnapshot(), /Hypercore lacks snapshots/);
@@ -203,11 +214,37 @@ Deno.test({
       await assert.rejects(commands.run("true"), { name: "AuthenticationError" });
       assert.equal(await statusOf(download), 401);
       assert.equal(await guest.commands.kill(running.pid), true);
-      const statuses = await Promise.all(
-        Array.from({ length: 10 * MAX_WRONG_SIGNATURES }, () => statusOf(download)),
+      const valid = await guest.downloadUrl(`${dir}/signed`);
+      const urls = [...Array.from({ length: 50 }, () => download), valid];
+      assert.deepEqual(
+        await Promise.all(urls.map((each) => statusOf(each))),
+        urls.map((each) => each === valid ? 200 : 401),
       );
-      assert.deepEqual(new Set(statuses), new Set([401, 429]));
       assert.equal(await guest.kill(), true);
+    },
+  );
+
+  await t.step(
+    "a node that is away fails the list only for the tenants that have sandboxes there",
+    async () => {
+      const [running] = await idsOf(bolt), paused = await Sandbox.create(bolt);
+      await paused.pause();
+      const idle = await optionsOf("idle", "acme-*");
+      await call("ClusterAdminService/Cordon", { node: "n1", cordoned: false });
+      const { core } = n1.running.cluster;
+      await until("n1 knows n2's sandboxes", () => {
+        const claimed = core.list().map(({ workload }) => workload).filter(({ claimedAtMs }) =>
+          claimedAtMs > 0n
+        );
+        return claimed.map(({ status }) => status).sort().join() === "paused,running";
+      });
+      await n2[Symbol.asyncDispose]();
+      await until("n2 is away", () => core.nodes().some(({ life }) => life !== "live"));
+      await assert.rejects(idsOf(bolt), /node "n2" may have some of them/);
+      await assert.rejects(paused.connect(), /is paused, and returns with that node/);
+      await assert.rejects(Sandbox.getInfo(running, bolt), /when that node is back, or create a new one/);
+      const created = await Sandbox.create(idle);
+      assert.deepEqual(await idsOf(idle), [created.sandboxId]);
     },
   );
 });

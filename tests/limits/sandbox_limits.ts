@@ -1,7 +1,6 @@
 import { STEPS_PER_CALL } from "../../agent/api/call_limits.ts";
 import { MAX_RECEIPT_BYTES } from "../../agent/api/e2b/envd/files.ts";
 import { MAX_PAGE_SIZE } from "../../agent/api/e2b/listing.ts";
-import { MAX_WRONG_SIGNATURES } from "../../agent/api/e2b/signed_urls.ts";
 import { MAX_COLLECTED_BYTES, MAX_HELD_OUTPUT_BYTES } from "../../agent/api/http/command_outputs.ts";
 import { MAX_BODY_BYTES } from "../../agent/api/http/route.ts";
 import { MAX_GROUP_SIZE } from "../../agent/api/http/v1.ts";
@@ -37,6 +36,5 @@ export const SANDBOX_LIMITS: Limit[] = [
   { what: "watchers of directories", value: MAX_WATCHERS },
   { what: "a claim's metadata and variables, as JSON", value: MAX_CLAIM_BYTES, unit: "bytes" },
   { what: "sandboxes on a page of E2B's list", value: MAX_PAGE_SIZE },
-  { what: "wrong signatures of URLs from one address, at once", value: MAX_WRONG_SIGNATURES },
   { what: "commands and file operations that count as one call of a token", value: STEPS_PER_CALL },
 ];

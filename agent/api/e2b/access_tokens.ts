@@ -1,7 +1,7 @@
 import { createHmac } from "node:crypto";
 import { sha256 } from "../../../runtime/lib/digests.ts";
+import { isSameSecret } from "../../../runtime/lib/same_secret.ts";
 import { LOCAL, type Principal } from "../../rpc/principal.ts";
-import { isSameToken } from "../token.ts";
 import type { ApiTokens, Credential } from "../tokens/api_tokens.ts";
 
 export interface AccessTokensOptions {
@@ -30,7 +30,7 @@ export class AccessTokens {
   principalOf(given: string, sandboxId: string): Principal | undefined {
     const name = given.slice(0, Math.max(given.lastIndexOf(":"), 0));
     const known = this.#credentialOf(name);
-    return known && isSameToken(given, derive(name, { ...known, sandboxId })) ? known.principal : undefined;
+    return known && isSameSecret(given, derive(name, { ...known, sandboxId })) ? known.principal : undefined;
   }
 
   /** Returns the names and scopes of all API tokens that can have access tokens. */

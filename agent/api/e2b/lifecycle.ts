@@ -22,6 +22,8 @@ import { Listing, MAX_PAGE_SIZE } from "./listing.ts";
 const EVERYWHERE = "0.0.0.0/0";
 /** Without a domain, an SDK would send a sandbox's id and traffic token to E2B's own hosts. */
 const NO_DOMAIN = "e2b-hosts-is-off.invalid";
+/** The end of a paused sandbox. It has no deadline, but the SDKs require one, and Python's dates end in this year. */
+const NEVER_MS = Date.UTC(9999, 0);
 const BODY = { mayBeEmpty: true, prepare: withoutLacks };
 
 export interface LifecycleOptions {
@@ -69,10 +71,9 @@ async function list(c: AppContext, call: Call): Promise<Response> {
   const { sandboxes, missingNodes } = await call.sandboxes.list(call, listing.metadata);
   // The response has no way to say that it is incomplete.
   if (missingNodes.length > 0) {
-    throw new HttpError(
-      503,
-      `Cannot list the sandboxes: node "${missingNodes[0]}" does not respond; try again`,
-    );
+    const reason = `node "${missingNodes[0]}" may have some of them, and does not respond`;
+    const remedy = 'try again when it is back, or after an administrator has run "hypercore node lost"';
+    throw new HttpError(503, `Cannot list the sandboxes: ${reason}; ${remedy}`);
   }
   const { sandboxes: page, nextToken } = listing.page(sandboxes);
   if (nextToken !== undefined && !hasPages) {
@@ -193,8 +194,7 @@ function describe(details: Details, options: LifecycleOptions): object {
     ...identify(sandbox, options),
     state: sandbox.isPaused ? "paused" : "running",
     startedAt: new Date(sandbox.claimedAtMs),
-    // A paused sandbox has no deadline, but the SDKs require one.
-    endAt: new Date(expiresAtMs || Date.now()),
+    endAt: new Date(expiresAtMs || NEVER_MS),
     cpuCount: Math.ceil(details.milliCpus / 1_000),
     memoryMB: Math.round(details.memoryBytes / 2 ** 20),
     diskSizeMB: Math.round(details.diskBytes / 2 ** 20),

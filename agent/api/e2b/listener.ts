@@ -1,6 +1,7 @@
 import { Mutex } from "async-mutex";
 import { onFailure } from "../../../runtime/lib/log.ts";
-import { isSameSecret, PROXY_KEY_HEADER } from "../../proxy/e2b/admission.ts";
+import { isSameSecret } from "../../../runtime/lib/same_secret.ts";
+import { PROXY_KEY_HEADER } from "../../proxy/e2b/admission.ts";
 import type { E2bEndpoint } from "../../sandboxes/previews/api_route.ts";
 import type { NodeContext } from "../../subsystem.ts";
 import { listenHttp } from "../http/server.ts";

@@ -8,12 +8,11 @@ import type { IncomingMessage } from "node:http";
 import { Hono, type MiddlewareHandler } from "hono";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { excerpt } from "../../../runtime/lib/text.ts";
-import type { AccessRule } from "../../rpc/access.ts";
 import type { Audit } from "../../rpc/audit_entry.ts";
 import { ANYONE } from "../../rpc/principal.ts";
 import type { SandboxCall } from "../../sandboxes/calls/mod.ts";
 import { authHeaders, type GuardPolicy } from "../guard.ts";
-import { admit } from "../http/admission.ts";
+import { type Admission, admit } from "../http/admission.ts";
 import { HttpError } from "../http/http_error.ts";
 import { HTTP_ACCESS } from "../http/mod.ts";
 import type { AppContext, Env } from "../http/route.ts";
@@ -28,6 +27,10 @@ export { AccessTokens } from "./access_tokens.ts";
 
 const ID_HEADER = "e2b-sandbox-id";
 const ENVD_HOST = /^49983-([^.]+)\./;
+const NEW_KEY = '"hypercore token create NAME --role operate --scope PATTERN" makes one';
+const WRONG_KEY =
+  `Cannot accept the API key: E2B_API_KEY must be a token of this Hypercore cluster; ${NEW_KEY}`;
+const WRONG_ACCESS = "Cannot accept the access token: connect to the sandbox again with a valid E2B_API_KEY";
 
 export interface E2bOptions extends LifecycleOptions {
   guard: GuardPolicy;
@@ -50,6 +53,7 @@ export function isE2bRequest(
 
 /** Returns the Hono app that has only E2B's calls. */
 export function e2bApp(options: E2bOptions): Hono<Env> {
+  const { sandboxes, access, domain, guard, audit, isPublic } = options;
   const app = new Hono<Env>();
   app.use(async (c, next) => {
     c.header("cache-control", "no-store");
@@ -60,11 +64,11 @@ export function e2bApp(options: E2bOptions): Hono<Env> {
   for (const [line, handle] of Object.entries(LIFECYCLE)) {
     const [method, path] = line.split(" ");
     const check: MiddlewareHandler<Env> = (c, next) => {
-      const admission = { token: c.req.header("x-api-key"), rule: SANDBOX_CALL, call: `e2b ${line}` };
-      return admitToken(c, { ...options, ...admission }, next);
+      const admission = { guard, audit, rule: SANDBOX_CALL, call: `e2b ${line}`, wrongToken: WRONG_KEY };
+      return admitToken(c, { ...admission, isPublic, token: c.req.header("x-api-key") }, next);
     };
     for (const each of [path, `/v2${path}`]) {
-      app.on(method, each, check, (c) => handle(c, { ...options, ...callOf(c) }));
+      app.on(method, each, check, (c) => handle(c, { sandboxes, access, domain, ...callOf(c) }));
     }
   }
   app.notFound((c) => {
@@ -78,8 +82,8 @@ export function e2bApp(options: E2bOptions): Hono<Env> {
 
 /** Returns the handler of the requests that name a sandbox by a header, by their host or by a signature. */
 function envdCalls(options: E2bOptions): MiddlewareHandler<Env> {
-  const { sandboxes, access, guard, log } = options;
-  const signedUrls = new SignedUrls(options);
+  const { sandboxes, access, guard, audit, log, isPublic } = options;
+  const signedUrls = new SignedUrls({ sandboxes, access });
   const entryOf = (c: AppContext, named: string | undefined): Entry | Promise<Entry> => {
     const id = named === undefined ? undefined : fromE2bId(named);
     const accessToken = c.req.header("x-access-token");
@@ -89,11 +93,11 @@ function envdCalls(options: E2bOptions): MiddlewareHandler<Env> {
   };
   return async (c, next) => {
     const named = ENVD_HOST.exec(c.req.header("host") ?? "")?.[1] ?? c.req.header(ID_HEADER);
-    if (named === undefined && (options.isPublic || c.req.path !== "/files")) return await next();
+    if (named === undefined && (isPublic || c.req.path !== "/files")) return await next();
     const { id, accessToken: token } = await Promise.try(entryOf, c, named).catch(unlessGone);
     const principalOf = guard.principalOf && ((given: string) => access.principalOf(given, id));
-    const admission = { guard: { ...guard, principalOf }, token, rule: SANDBOX_STEP, call: "e2b envd" };
-    await admitToken(c, { ...options, ...admission }, async () => {
+    const admission = { guard: { ...guard, principalOf }, audit, rule: SANDBOX_STEP, call: "e2b envd" };
+    await admitToken(c, { ...admission, isPublic, token, wrongToken: WRONG_ACCESS }, async () => {
       c.res = await Promise.try(async () => {
         const sandbox = await sandboxes.open(id, callOf(c)).catch(unlessGone);
         c.set("object", sandbox.pool);
@@ -107,22 +111,20 @@ function envdCalls(options: E2bOptions): MiddlewareHandler<Env> {
 /** Admits a request by a token from one of E2B's headers. */
 function admitToken(
   c: AppContext,
-  options: E2bOptions & { token: string | undefined; rule: AccessRule; call: string },
+  { token, isPublic, ...admission }: Omit<Admission, "auth"> & { token?: string; isPublic: boolean },
   serve: () => Promise<void>,
 ): Promise<void> {
-  const { token, isPublic } = options;
-  const needsToken = options.guard.principalOf !== undefined;
+  const needsToken = admission.guard.principalOf !== undefined;
   if (needsToken && !token) {
     throw new HttpError(401, "Cannot handle the request without a token: set E2B_API_KEY");
   }
   // No cookie counts here, so a page of another site, such as one with a signed link, gains nothing.
   const given = authHeaders(c.req.header("host"), (name) => needsToken ? undefined : c.req.header(name));
   const auth = { ...given, authorization: `Bearer ${token}` };
-  const guard = { ...options.guard, ...isPublic && { hosts: { has: () => true } } };
-  return admit(c, { ...options, auth, guard }, () => {
+  const guard = { ...admission.guard, ...isPublic && { hosts: { has: () => true } } };
+  return admit(c, { ...admission, auth, guard }, () => {
     if (!isPublic || c.var.client?.scope !== undefined) return serve();
-    const remedy = '"hypercore token create NAME --role operate --scope PATTERN" makes one';
-    throw new HttpError(403, `Cannot accept the token on a public host: it needs a scope; ${remedy}`);
+    throw new HttpError(403, `Cannot accept the token on a public host: it needs a scope; ${NEW_KEY}`);
   });
 }
 

@@ -1,14 +1,19 @@
-import { sha256 } from "../../../runtime/lib/digests.ts";
-import { TokenBuckets } from "../../../runtime/lib/token_buckets.ts";
+import { createHash } from "node:crypto";
+import { sleep } from "../../../runtime/lib/async.ts";
+import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import { isSameSecret } from "../../../runtime/lib/same_secret.ts";
+import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
 import { ANYONE } from "../../rpc/principal.ts";
-import { type ClusterSandboxes, covers, type Listed, type SandboxCall } from "../../sandboxes/calls/mod.ts";
+import { type ClusterSandboxes, covers, type Listed } from "../../sandboxes/calls/mod.ts";
 import { HttpError } from "../http/http_error.ts";
 import type { AppContext } from "../http/route.ts";
-import { isSameToken } from "../token.ts";
 import type { AccessTokens } from "./access_tokens.ts";
 
-/** Maximum burst of wrong signatures from one address. Then one is allowed per second, and other URLs get 429. */
-export const MAX_WRONG_SIGNATURES = 20;
+/**
+ * After a wrong signature, the next check for its address waits this many times as long as the search took. That bounds
+ * the CPU time of an address, and rejects no valid URL of another tenant who shares it.
+ */
+const REST_FACTOR = 9;
 
 export interface SignedUrlsOptions {
   sandboxes: Pick<ClusterSandboxes, "list" | "open">;
@@ -24,7 +29,11 @@ export interface Entry {
 /** Checks the URLs with which anybody can read or write one file. An SDK signs them with an access token. */
 export class SignedUrls {
   readonly #options: SignedUrlsOptions;
-  readonly #wrong = new TokenBuckets(MAX_WRONG_SIGNATURES, 1);
+  /** By the client's address. */
+  readonly #searches = new KeyedLock();
+  readonly #lists = new SharedRuns(() =>
+    this.#options.sandboxes.list({ client: ANYONE, signal: new AbortController().signal })
+  );
 
   constructor(options: SignedUrlsOptions) {
     this.#options = options;
@@ -37,47 +46,45 @@ export class SignedUrls {
     if (expiration !== undefined && !(/^\d+$/.test(expiration) && Number(expiration) * 1_000 >= Date.now())) {
       throw new HttpError(401, "signature is already expired");
     }
-    this.#requireTrust(c);
-    const sandboxes = await this.#candidates(id, { client: ANYONE, signal: c.env.signal });
-    // Other wrong signatures can have arrived meanwhile.
-    this.#requireTrust(c);
-    const { path = "", username = "", signature = "" } = c.req.query();
-    const operation = ["GET", "HEAD"].includes(c.req.method) ? "read" : "write";
-    for (const entry of this.#entries(sandboxes)) {
-      const signed = [path, operation, username, entry.accessToken, expiration ?? []].flat().join(":");
-      if (isSameToken(signature, `v1_${sha256(signed).toBase64({ omitPadding: true })}`)) return entry;
-    }
-    this.#wrong.charge(c.env.host, { cost: 1, nowMs: performance.now() });
-    throw new HttpError(
-      401,
-      "Cannot accept the URL: its signature is wrong, or its sandbox or token has ended",
-    );
-  }
-
-  #requireTrust({ env: { host } }: AppContext): void {
-    const nowMs = performance.now();
-    if (this.#wrong.dueMs(host, { cost: 1, nowMs }) <= nowMs) return;
-    throw new HttpError(
-      429,
-      "Cannot check the URL: this address has sent too many wrong signatures; try later",
-    );
+    const { host, signal } = c.env;
+    const sandboxes = await this.#candidates(id, signal);
+    return await this.#searches.run(host, async () => {
+      const beganMs = performance.now();
+      const entry = this.#signer(c, sandboxes);
+      if (entry !== undefined) return entry;
+      await sleep(REST_FACTOR * (performance.now() - beganMs));
+      const reason = "its signature is wrong, its sandbox or token has ended, or the sandbox's node is away";
+      throw new HttpError(401, `Cannot accept the URL: ${reason}`);
+    }, { signal });
   }
 
   /** With `E2B_SANDBOX_URL`, a signed URL does not name its sandbox, so it can be any. */
-  async #candidates(id: string | undefined, call: SandboxCall): Promise<Listed[]> {
-    const { sandboxes } = this.#options;
-    if (id === undefined) return (await sandboxes.list(call)).sandboxes;
-    return [(await (await sandboxes.open(id, call)).get()).sandbox];
+  async #candidates(id: string | undefined, signal: AbortSignal): Promise<Listed[]> {
+    if (id === undefined) return (await this.#lists.run()).sandboxes;
+    return [(await (await this.#options.sandboxes.open(id, { client: ANYONE, signal })).get()).sandbox];
   }
 
-  /** Yields the access tokens of the claiming tokens, and then those of all tokens that can have connected. */
+  #signer({ req }: AppContext, sandboxes: readonly Listed[]): Entry | undefined {
+    const { path = "", username = "", signature = "" } = req.query();
+    const expiration = req.query("signature_expiration");
+    const operation = ["GET", "HEAD"].includes(req.method) ? "read" : "write";
+    const start = createHash("sha256").update(`${path}:${operation}:${username}:`);
+    return this.#entries(sandboxes).find(({ accessToken }) => {
+      const hash = start.copy().update([accessToken, expiration ?? []].flat().join(":")).digest("base64");
+      return isSameSecret(signature, `v1_${hash.replace("=", "")}`);
+    });
+  }
+
+  /** Yields the access tokens of the claiming tokens, and then those of all others that can have connected. */
   *#entries(sandboxes: readonly Listed[]): Generator<Entry> {
     const { access } = this.#options;
     for (const { id, tokenName } of sandboxes) yield { id, accessToken: access.tokenFor(tokenName, id) };
     const owners = access.owners();
     for (const [pool, members] of Map.groupBy(sandboxes, ({ pool }) => pool)) {
       for (const { name } of owners.filter((owner) => covers(owner, pool))) {
-        for (const { id } of members) yield { id, accessToken: access.tokenFor(name, id) };
+        for (const { id, tokenName } of members) {
+          if (tokenName !== name) yield { id, accessToken: access.tokenFor(name, id) };
+        }
       }
     }
   }

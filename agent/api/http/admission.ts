@@ -12,6 +12,8 @@ export interface Admission {
   rule: AccessRule;
   /** The call's name in the audit log. Undefined for an unknown path. */
   call: string | undefined;
+  /** The error for a token that is not valid, if the protocol has its own words for it. */
+  wrongToken?: string;
 }
 
 /**
@@ -20,7 +22,7 @@ export interface Admission {
  */
 export async function admit(
   c: AppContext,
-  { auth, guard, audit, rule, call }: Admission,
+  { auth, guard, audit, rule, call, wrongToken }: Admission,
   serve: () => Promise<void>,
 ): Promise<void> {
   const { host } = c.env;
@@ -29,7 +31,7 @@ export async function admit(
   recordRefusal(audit, access, { host, call });
   if (refusal?.kind === "no-token" || refusal?.kind === "wrong-token") {
     c.header("www-authenticate", "Bearer");
-    throw new HttpError(401, refusal.reason);
+    throw new HttpError(401, wrongToken ?? refusal.reason);
   }
   if (refusal !== undefined) {
     for (const [name, value] of Object.entries(retryHeader(refusal))) c.header(name, value);

@@ -1,6 +1,6 @@
 /** Routes the requests for E2B's host names. The routes are those of agent/sandboxes/previews/. */
 
-import { nodeModule } from "../../../runtime/deno/modules.ts";
+import { isSameSecret } from "../../../runtime/lib/same_secret.ts";
 import { HttpError } from "../http_error.ts";
 import { HTTPS_PORT } from "../limits.ts";
 import type { ChosenRoute } from "../routing/replica_set.ts";
@@ -44,12 +44,6 @@ export function admitE2b(request: RuledRequest, routes: RouteTable): Admission {
   return admission(request, { ...route, relayed: { ...sandbox, port } }, [
     { name: TRAFFIC_TOKEN_HEADER, value: "" },
   ]);
-}
-
-/** Reports in constant time whether two texts are equal. */
-export function isSameSecret(given: string, wanted: string): boolean {
-  const [a, b] = [given, wanted].map((text) => new TextEncoder().encode(text));
-  return a.length === b.length && nodeModule("node:crypto").timingSafeEqual(a, b);
 }
 
 /** `headers` replace those of the request. */

@@ -65,7 +65,7 @@ export interface ClusterSandboxesOptions
   nodeId: string;
   local: NodeSandboxes;
   pools: Pick<PoolRecords, "resolve">;
-  core: Pick<ClusterCore, "nodes" | "reads">;
+  core: Pick<ClusterCore, "nodes" | "list" | "reads">;
   network: Pick<PeerNetwork, "client" | "tenantClient">;
 }
 
@@ -113,8 +113,8 @@ export class ClusterSandboxes {
   }
 
   /**
-   * Returns the sandboxes in a client's scope that have all entries of `metadata`, and the names of the live nodes
-   * that did not respond.
+   * Returns the sandboxes in a client's scope that have all entries of `metadata`, and the names of the nodes that
+   * do not respond, but may have more of them.
    */
   async list(
     { client, signal }: SandboxCall,
@@ -131,7 +131,17 @@ export class ClusterSandboxes {
       },
       signal,
     });
-    return { sandboxes: parts.flat(), missingNodes: Object.keys(missing).sort() };
+    return { sandboxes: parts.flat(), missingNodes: this.#missingNodes(client, missing) };
+  }
+
+  /** A live node can have given out any member. A dead node can have paused a sandbox, whatever its deadline was. */
+  #missingNodes(client: Principal, silent: Record<string, string>): string[] {
+    const members = this.#options.core.list().filter(({ nodeName, isLive, workload }) => {
+      const pool = workload.sourceRequest?.job?.pool;
+      const mayBeClaimed = isLive ? Object.hasOwn(silent, nodeName) : workload.claimedAtMs > 0n;
+      return pool && mayBeClaimed && covers(client, pool);
+    });
+    return [...new Set(members.map(({ nodeName }) => nodeName))].sort();
   }
 
   /** Finds the node of a sandbox. Throws `invalid`, `not-found`, or `unavailable` if that node does not respond. */
@@ -184,8 +194,10 @@ export class ClusterSandboxes {
     const pool = instance.workload.sourceRequest?.job?.pool;
     if (!pool || instance.isSelf || !covers(client, pool)) throw noSandbox(id);
     if (instance.isLive) return { nodeId: instance.nodeId, pool };
-    const reason =
-      `its node "${instance.nodeName}" does not respond; sandboxes do not fail over, so create a new one`;
+    const advice = instance.workload.status === "paused"
+      ? "the sandbox is paused, and returns with that node, so try again later"
+      : "sandboxes do not fail over, so try again when that node is back, or create a new one";
+    const reason = `its node "${instance.nodeName}" does not respond; ${advice}`;
     throw cannot(`reach sandbox "${workloadIdOf(id)}"`, "unavailable", reason);
   }
 

@@ -4,8 +4,6 @@
  * do, because a rotation would change the ids of running sandboxes.
  */
 
-import { Buffer } from "node:buffer";
-import { timingSafeEqual } from "node:crypto";
 import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 
 const SECRET_BYTES = 10;
@@ -31,12 +29,6 @@ export function workloadIdOf(id: string): string {
   if (match !== null) return match[1] + match[2];
   const reason = "its id must be the UUID that its creation has returned, in lower case";
   throw cannot(`find sandbox "${id.slice(0, 64)}"`, "invalid", reason);
-}
-
-/** Reports in constant time whether `id` is the id of a sandbox. */
-export function isIdOf(sandbox: Claimed, id: string): boolean {
-  const [own, given] = [Buffer.from(sandboxId(sandbox)), Buffer.from(id)];
-  return own.length === given.length && timingSafeEqual(own, given);
 }
 
 /** Returns the error for a sandbox that does not exist, or that the client may not know of. It omits the secret. */

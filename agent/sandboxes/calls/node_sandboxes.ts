@@ -3,6 +3,7 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import type { SandboxClient } from "../../../proto/gen/hypercore/v1/sandbox_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
+import { isSameSecret } from "../../../runtime/lib/same_secret.ts";
 import type { Request } from "../../../runtime/sandbox/calls.ts";
 import type { Helpers } from "../../../runtime/sandbox/helpers.ts";
 import type { Channel, Part } from "../../../runtime/sandbox/reply.ts";
@@ -13,7 +14,7 @@ import type { ClaimSettings } from "../pools/claim_files.ts";
 import { isPaused, type Sandbox, type Sandboxes } from "../pools/sandboxes.ts";
 import { type Details, detailsOf, type Listed, listedOf, plainSettings } from "./details.ts";
 import { serveForwarded, type StepRequest } from "./forwarding.ts";
-import { isIdOf, newSecret, noSandbox, sandboxId, workloadIdOf } from "./ids.ts";
+import { newSecret, noSandbox, sandboxId, workloadIdOf } from "./ids.ts";
 import { type Sample, sampleOf } from "./samples.ts";
 
 type Client = Pick<SandboxClient, "name" | "role" | "scope">;
@@ -144,7 +145,9 @@ export class NodeSandboxes implements SandboxNode {
 
   #find({ client, id }: Target): Sandbox | undefined {
     const sandbox = this.#options.sandboxes.find(workloadIdOf(id));
-    return sandbox && isIdOf(sandbox, id) && covers(client, sandbox.pool) ? sandbox : undefined;
+    return sandbox && isSameSecret(id, sandboxId(sandbox)) && covers(client, sandbox.pool)
+      ? sandbox
+      : undefined;
   }
 
   #require(target: Target = { id: "" }): Sandbox {
