@@ -1,6 +1,7 @@
 import type { RelayKeys } from "../../runtime/contract/relay.ts";
 import type { KeyPair } from "../../runtime/deno/listeners.ts";
 import type { Log } from "../../runtime/lib/log.ts";
+import type { HopRefusal } from "./http_error.ts";
 import type { ProxyLimits } from "./limits.ts";
 import type { LookUp, NameTable } from "./names/table.ts";
 import type { PathRule } from "./rules/path_rule.ts";
@@ -310,12 +311,12 @@ export interface SleepingWorkloads {
   release(address: string, to?: string): Promise<void>;
   /**
    * Rejects the requests that are waiting for a sleeping workload with 503 and `reason`. New requests are
-   * still held.
+   * still held. `hop` is the kind of the refusal, and `asleep` by default.
    *
    * Without `reason`, this signals that the workload is stopping. Its requests are then routed again instead
    * of being rejected, until `release` is called.
    */
-  refuse(address: string, reason?: string): Promise<void>;
+  refuse(address: string, reason?: string, hop?: HopRefusal): Promise<void>;
 }
 
 /**

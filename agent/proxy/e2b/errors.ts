@@ -3,8 +3,7 @@
 import { HttpError, Undelivered } from "../http_error.ts";
 import { HTTPS_PORT } from "../limits.ts";
 
-/** Also the reason with which the agent refuses the held requests of a sandbox that has ended. */
-export const NOT_FOUND = "The sandbox was not found";
+const NOT_FOUND = "The sandbox was not found";
 
 /** The request first waits briefly, because the route of a sandbox that was just claimed may be on its way. */
 export function unknownSandbox(workloadId: string): Undelivered {

@@ -1,6 +1,7 @@
 import { isDeepStrictEqual } from "node:util";
 import type { KeyPair } from "../../../runtime/deno/listeners.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
+import type { HopRefusal } from "../http_error.ts";
 import { storeGroups } from "../routing/route_groups.ts";
 import { sumByWorkload } from "../telemetry/counters.ts";
 import type { ListenOptions, RelayPort, ReplaceableProxy, RouteChanges } from "../types.ts";
@@ -144,9 +145,9 @@ export class ProxyCalls {
     return this.proxy.sleeping.release(address, to);
   }
 
-  refuse(address: string, reason?: string) {
+  refuse(address: string, reason?: string, hop?: HopRefusal) {
     this.#wanted.delete(address);
-    return this.proxy.sleeping.refuse(address, reason);
+    return this.proxy.sleeping.refuse(address, reason, hop);
   }
 
   offerPorts() {

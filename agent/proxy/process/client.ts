@@ -149,7 +149,7 @@ export class ProxyClient implements Proxy {
       this.#onRequest.delete(address);
       await this.#askAll("release", address, to);
     },
-    refuse: async (address, reason) => void await this.#askAll("refuse", address, reason),
+    refuse: async (address, reason, hop) => void await this.#askAll("refuse", address, reason, hop),
   };
 
   readonly update: Proxy["update"] = async (changes, options = {}) => {

@@ -215,10 +215,10 @@ export class LocalWorkloads {
    * triggers another attempt to wake the workload. A missing `reason` means that the workload is being
    * stopped. The requests then wait for a replacement instead, if there is one.
    */
-  refuse(address: string, reason?: string): void {
+  refuse(address: string, reason?: string, hop: HopRefusal = "asleep"): void {
     const workload = this.of(address);
     if (reason === undefined) return workload.held?.awake.reject(refusal("the workload is stopping", "busy"));
-    workload.held?.awake.reject(refusal(reason, "asleep"));
+    workload.held?.awake.reject(refusal(reason, hop));
     workload.held = newHeld();
   }
 

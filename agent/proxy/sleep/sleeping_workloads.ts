@@ -1,3 +1,4 @@
+import type { HopRefusal } from "../http_error.ts";
 import type { SleepingWorkloads, WorkloadActivity } from "../types.ts";
 import type { WorkerHandle } from "../workers/handle.ts";
 
@@ -26,8 +27,8 @@ export class SleepingInWorkers implements SleepingWorkloads {
     await Promise.all(this.workers().map(({ remote }) => remote.release(address, to)));
   }
 
-  async refuse(address: string, reason?: string): Promise<void> {
-    await Promise.all(this.workers().map(({ remote }) => remote.refuse(address, reason)));
+  async refuse(address: string, reason?: string, hop?: HopRefusal): Promise<void> {
+    await Promise.all(this.workers().map(({ remote }) => remote.refuse(address, reason, hop)));
   }
 
   /** Called when a worker has received a request for a sleeping workload. */

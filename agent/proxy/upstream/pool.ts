@@ -1,4 +1,4 @@
-import { NOT_FOUND, stoppedSandbox } from "../e2b/errors.ts";
+import { stoppedSandbox } from "../e2b/errors.ts";
 import { enterRelay } from "../e2b/relay.ts";
 import { MembershipRefused } from "../hop/dialer.ts";
 import { MuxStream, SessionLost } from "../hop/mux/stream.ts";
@@ -229,7 +229,7 @@ export class UpstreamPool {
       slot.release();
       workloads.leave(target.workload);
       signal?.throwIfAborted();
-      if (relayed && error instanceof HttpError && error.message === NOT_FOUND) {
+      if (relayed && error instanceof HttpError && error.hop === "no-sandbox") {
         throw stoppedSandbox(relayed.id);
       }
       if (timeout.signal.reason instanceof UpstreamFull) throw timeout.signal.reason;

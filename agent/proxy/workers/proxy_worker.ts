@@ -8,6 +8,7 @@ import { HopListener } from "../hop/listener.ts";
 import { HopMembers } from "../hop/members.ts";
 import { WindowBudget } from "../hop/mux/windows.ts";
 import { HopSessions } from "../hop/sessions.ts";
+import type { HopRefusal } from "../http_error.ts";
 import { BufferPool } from "../io/buffers.ts";
 import { Closer } from "../io/closer.ts";
 import { Deadlines } from "../io/deadlines.ts";
@@ -298,8 +299,8 @@ export class ProxyWorker {
     this.#context.workloads.release(address, to);
   }
 
-  refuse(address: string, reason?: string): void {
-    this.#context.workloads.refuse(address, reason);
+  refuse(address: string, reason?: string, hop?: HopRefusal): void {
+    this.#context.workloads.refuse(address, reason, hop);
   }
 
   drain(address: string, timeoutMs: number): Promise<void> {

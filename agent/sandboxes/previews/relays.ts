@@ -2,7 +2,6 @@ import { RELAY_KEY_LENGTH, type RelayKeys } from "../../../runtime/contract/rela
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { type Log, onFailure } from "../../../runtime/lib/log.ts";
 import type { Helpers } from "../../../runtime/sandbox/helpers.ts";
-import { NOT_FOUND } from "../../proxy/e2b/errors.ts";
 import { DEFAULT_LIMITS, type SleepingWorkloads } from "../../proxy/mod.ts";
 import type { Sandbox, Sandboxes } from "../pools/sandboxes.ts";
 
@@ -55,7 +54,7 @@ export class Relays {
     for (const [id, relay] of this.#relays) {
       if (ids.has(id) || !isDue(relay.heldAt)) continue;
       this.#relays.delete(id);
-      if (relay.heldAt) await this.#options.sleeping.refuse(relay.heldAt, NOT_FOUND);
+      if (relay.heldAt) await this.#options.sleeping.refuse(relay.heldAt, "the sandbox has ended", "no-sandbox");
       await this.#release(relay);
     }
   }
