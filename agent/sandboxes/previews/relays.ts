@@ -54,7 +54,9 @@ export class Relays {
     for (const [id, relay] of this.#relays) {
       if (ids.has(id) || !isDue(relay.heldAt)) continue;
       this.#relays.delete(id);
-      if (relay.heldAt) await this.#options.sleeping.refuse(relay.heldAt, "the sandbox has ended", "no-sandbox");
+      if (relay.heldAt) {
+        await this.#options.sleeping.refuse(relay.heldAt, "the sandbox has ended", "no-sandbox");
+      }
       await this.#release(relay);
     }
   }

@@ -44,7 +44,7 @@ export class Processes {
     const pipe = (fd: number): Pipe => new Pipe(fd, this.poller);
     const process = new Process(pid, command, input === undefined ? undefined : pipe(input));
     this.#byPid.set(pid, process);
-    void process.run(outputs.map(pipe)).then(() => {
+    void process.run(outputs.map(pipe), () => this.reap()).then(() => {
       if (this.#byPid.get(pid) === process) this.#byPid.delete(pid);
     });
     if (!command.isBackground) call.signal.addEventListener("abort", () => process.kill(SIGKILL));
@@ -88,7 +88,7 @@ class Process {
   constructor(readonly pid: number, readonly command: Command, private readonly input?: Pipe) {}
 
   /** Passes the output on. Resolves once the process has exited and its output is complete. */
-  async run(outputs: Pipe[]): Promise<void> {
+  async run(outputs: Pipe[], reap: () => void): Promise<void> {
     const { timeoutMs } = this.command;
     let isTimedOut = false;
     const timer = timeoutMs && setTimeout(() => {
@@ -98,18 +98,20 @@ class Process {
     const pumps = Promise.all(
       outputs.map((pipe, index) => this.#pump(pipe, index === 0 ? "data" : "stderr")),
     );
+    // The end of the output usually means an exit, and comes before its signal.
+    void pumps.then(reap);
     const exitCode = await this.#exited.promise;
     if (timer) clearTimeout(timer);
     this.input?.close();
     // A child that keeps the pipes open must not delay the end. The pumps go on, so that its writes do not fail.
-    do {
+    while (outputs.some(({ fd }) => fd >= 0)) {
       const idle = Promise.withResolvers<void>();
       const timer = setTimeout(() => idle.resolve(), DRAIN_IDLE_MS);
       await Promise.race([pumps, idle.promise]);
       clearTimeout(timer);
-    } while (
-      this.#drainedBytes <= MAX_DRAIN_BYTES && (this.#sending > 0 || outputs.some(({ hasData }) => hasData))
-    );
+      const isFlowing = this.#sending > 0 || outputs.some(({ hasData }) => hasData);
+      if (!isFlowing || this.#drainedBytes > MAX_DRAIN_BYTES) break;
+    }
     this.#readers.clear();
     this.#ended.resolve({ exitCode, isTimedOut });
   }

@@ -146,9 +146,13 @@ export class Pipe {
   async *chunks(buffer: Uint8Array<ArrayBuffer>): AsyncGenerator<Uint8Array> {
     for (;;) {
       await this.poller.wait(this.fd, EPOLL_IN);
-      const count = libc.read(this.fd, buffer, BigInt(buffer.length));
-      if (count > 0) yield buffer.subarray(0, count);
-      else if (count === 0 || errno.getInt32() !== EAGAIN) return this.close();
+      // A wait costs two switches of threads. The second read often finds the end of a short output without one.
+      for (let reads = 0; reads < 2; reads++) {
+        const count = libc.read(this.fd, buffer, BigInt(buffer.length));
+        if (count > 0) yield buffer.subarray(0, count);
+        else if (count === 0 || errno.getInt32() !== EAGAIN) return this.close();
+        else break;
+      }
     }
   }
 
