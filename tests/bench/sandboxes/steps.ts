@@ -50,6 +50,7 @@ export async function measureSteps(): Promise<Row[]> {
       row(title, [`near ${step}`, `docker ${step}`], "Docker", target)
     ),
     row("control: `GET /healthz`", ["control health", "docker create"], "Docker's creation"),
+    row("control: a command after the claim's own work", ["settled exec", "docker exec"], "Docker"),
     ...[["refilling", "during a refill"], ["far", "through another node"]].flatMap(([side, how]) =>
       STEPS.map(({ step, title }) => row(`${title}, ${how}`, [`${side} ${step}`, `docker ${step}`], "Docker"))
     ),

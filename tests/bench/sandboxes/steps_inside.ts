@@ -16,6 +16,8 @@ export interface Task {
 const PAUSE_MS = 1_000;
 /** Time after a claim at which its refill has begun, in milliseconds. See REFILL_DELAY_MS in agent/sandboxes/pools/mod.ts. */
 const REFILLING_MS = 110;
+/** Time after a claim at which its node is idle again, in milliseconds. */
+const SETTLING_MS = 40;
 const ECHO = ["echo", "hi"];
 const SMALL = new Uint8Array(4_096).fill(120);
 
@@ -34,6 +36,7 @@ switch (name) {
     await turns.take({
       near: () => sandbox("near"),
       control: () => ({ health: () => ours("GET /healthz") }),
+      settled: () => settled(sandbox("near")),
       docker: container,
       far: () => sandbox("far"),
       refilling: () => duringRefill("near"),
@@ -71,6 +74,15 @@ function sandbox(pool: string): Steps {
     write: () => file().write(),
     read: () => file().read(),
     delete: () => ours(`DELETE ${vm}`),
+  };
+}
+
+/** Returns a command that begins once the node has published the claim and signed its proof, but before the refill. */
+function settled(steps: Steps): Steps {
+  return {
+    before: () => steps.create().then(() => delay(SETTLING_MS)),
+    exec: steps.exec,
+    after: steps.delete,
   };
 }
 
