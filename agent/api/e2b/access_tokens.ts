@@ -1,4 +1,4 @@
-import { createHmac } from "node:crypto";
+import { hash as digest } from "node:crypto";
 import { sha256 } from "../../../runtime/lib/digests.ts";
 import { isSameSecret } from "../../../runtime/lib/same_secret.ts";
 import { LOCAL, type Principal } from "../../rpc/principal.ts";
@@ -21,9 +21,10 @@ export class AccessTokens {
     this.#options = options;
   }
 
-  /** Returns the access token of the API token with this name. If that is not valid, no node accepts the result. */
-  tokenFor(name: string, sandboxId: string): string {
-    return derive(name, { sandboxId, hash: this.#credentialOf(name)?.hash ?? new Uint8Array() });
+  /** Returns a function for the access tokens of the API token with this name. If that is not valid, no node accepts them. */
+  tokensOf(name: string): (sandboxId: string) => string {
+    const hash = this.#credentialOf(name)?.hash ?? new Uint8Array();
+    return (sandboxId) => derive(name, { sandboxId, hash });
   }
 
   /** Returns the owner of the API token from which an access token was derived, as long as both are valid. */
@@ -46,6 +47,10 @@ export class AccessTokens {
   }
 }
 
+/**
+ * SHA-3 allows no length extension, so a prefixed key makes it a MAC. A signed URL can need this for every sandbox, and
+ * Deno's HMAC is several times slower.
+ */
 function derive(name: string, { sandboxId, hash }: { sandboxId: string; hash: Uint8Array }): string {
-  return `${name}:${createHmac("sha256", hash).update(`envd ${sandboxId}`).digest("base64url")}`;
+  return `${name}:${digest("sha3-256", `${hash.toHex()} envd ${sandboxId}`, "base64url")}`;
 }

@@ -183,7 +183,7 @@ function credentials(
 ): object {
   return {
     ...identify({ id, pool }, call),
-    envdAccessToken: call.access.tokenFor(call.client.name, id),
+    envdAccessToken: call.access.tokensOf(call.client.name)(id),
     trafficAccessToken: settings.e2b?.trafficToken || undefined,
   };
 }

@@ -13,7 +13,7 @@ import type { AccessTokens } from "./access_tokens.ts";
  * After a wrong signature, the next check for its address waits this many times as long as the search took. That bounds
  * the CPU time of an address, and rejects no valid URL of another tenant who shares it.
  */
-const REST_FACTOR = 9;
+const REST_FACTOR = 4;
 
 export interface SignedUrlsOptions {
   sandboxes: Pick<ClusterSandboxes, "list" | "open">;
@@ -78,14 +78,18 @@ export class SignedUrls {
   /** Yields the access tokens of the claiming tokens, and then those of all others that can have connected. */
   *#entries(sandboxes: readonly Listed[]): Generator<Entry> {
     const { access } = this.#options;
-    for (const { id, tokenName } of sandboxes) yield { id, accessToken: access.tokenFor(tokenName, id) };
+    for (const [name, claimed] of Map.groupBy(sandboxes, ({ tokenName }) => tokenName)) {
+      yield* entriesOf(claimed, access.tokensOf(name));
+    }
     const owners = access.owners();
     for (const [pool, members] of Map.groupBy(sandboxes, ({ pool }) => pool)) {
       for (const { name } of owners.filter((owner) => covers(owner, pool))) {
-        for (const { id, tokenName } of members) {
-          if (tokenName !== name) yield { id, accessToken: access.tokenFor(name, id) };
-        }
+        yield* entriesOf(members.filter(({ tokenName }) => tokenName !== name), access.tokensOf(name));
       }
     }
   }
+}
+
+function entriesOf(sandboxes: readonly Listed[], tokenOf: (id: string) => string): Iterable<Entry> {
+  return sandboxes.values().map(({ id }) => ({ id, accessToken: tokenOf(id) }));
 }
