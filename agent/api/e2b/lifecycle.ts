@@ -72,7 +72,7 @@ async function list(c: AppContext, call: Call): Promise<Response> {
   // The response has no way to say that it is incomplete.
   if (missingNodes.length > 0) {
     const reason = `node "${missingNodes[0]}" may have some of them, and does not respond`;
-    const remedy = 'try again when it is back, or after an administrator has run "hypercore node lost"';
+    const remedy = "try again when that node is back, or is no longer a member of the cluster";
     throw new HttpError(503, `Cannot list the sandboxes: ${reason}; ${remedy}`);
   }
   const { sandboxes: page, nextToken } = listing.page(sandboxes);
