@@ -40,7 +40,8 @@ export class Relays {
 
   /** Prepares the relays of these sandboxes, before they get routes. Calls must not overlap. A sandbox can have the address of one that has ended. */
   async follow(all: readonly Previewed[]): Promise<void> {
-    await this.#forgetOthers(all, (address) => all.some((each) => each.address === address));
+    const addresses = new Set<string | undefined>(all.map(({ address }) => address));
+    await this.#forgetOthers(all, (address) => addresses.has(address));
     await Promise.all(all.map((each) => this.#hold(each)));
   }
 
