@@ -69,7 +69,7 @@ export interface LiveCopyOptions {
   isInImage?: boolean;
   /** Whether to leave out device files, and to strip setuid bits, setgid bits and capabilities from files. */
   omitsSetuidAndDevices?: boolean;
-  /** Names of top-level entries of the source that are not copied. */
+  /** Paths in the source that are not copied. Changes below them can be, if they happen during the copy. */
   omitted?: readonly string[];
   /**
    * Receives the number of bytes that the current pass over all files has copied. Only the first pass copies
@@ -125,7 +125,8 @@ export class LiveCopy implements StagedCopy {
     this.#isInImage = isInImage;
     this.#omissions = [
       ...omitsSetuidAndDevices ? WITHOUT_SETUID_AND_DEVICES : [],
-      ...omitted.map((name) => `--exclude=/${name}`),
+      // rsync treats a backslash as an escape only in a pattern with a wildcard.
+      ...omitted.map((path) => `--exclude=/${/[*?[]/.test(path) ? path.replace(/[*?[\\]/g, "\\$&") : path}`),
     ];
     this.#onProgress = onProgress;
   }

@@ -11,7 +11,7 @@ import { clientOf, fakeMachine, startNodes, untilRecordsAgree } from "./nodes.ts
 const application = "shop";
 
 /** Returns a database on n2, and services without volumes on n1. "web" migrates the database over the network. */
-function shop(webImage: string) {
+function shop(webImage: string, name = application) {
   const service = (name: string, node: string, template: object) => ({
     name,
     template: {
@@ -21,7 +21,7 @@ function shop(webImage: string) {
       ...template,
     },
   });
-  const mounts = [{ type: "volume", source: "shop_db", target: "/data" }];
+  const mounts = [{ type: "volume", source: `${name}_db`, target: "/data" }];
   const services = [
     service("db", "n2", { imageRef: "db:1", mounts }),
     {
@@ -33,7 +33,7 @@ function shop(webImage: string) {
       dependsOn: [{ service: "web", condition: "started" as const }],
     },
   ];
-  return { name: application, services };
+  return { name, services };
 }
 
 Deno.test("a restore undoes an update and the deletion of a volume", async (t) => {
@@ -200,6 +200,32 @@ Deno.test("a restore undoes an update and the deletion of a volume", async (t) =
     assert.deepEqual([read(), stoppedServices, runningWeb()], ["schema 1", [], "web:1"]);
     assert.equal(await Deno.readTextFile(`${n2.dataDir}/volumes/${keptAs}/data/text`), "empty");
   });
+
+  await t.step(
+    "--from gives another application the data, and leaves its images and the source",
+    async () => {
+      await Array.fromAsync(apps.deploy({ application: shop("web:2", "staging") }));
+      await untilRecordsAgree(nodes);
+      const text = `${n2.dataDir}/volumes/staging_db/data/text`;
+      await Deno.mkdir(`${n2.dataDir}/volumes/staging_db/data`, { recursive: true });
+      await Deno.writeTextFile(text, "test data");
+      write("live");
+      assert.match(
+        await run("backup restore staging --from shop", 2),
+        /db:\/data will have the data of shop/,
+      );
+      assert.match(
+        await run("backup restore shop --from staging -y", 1),
+        /"hypercore backup staging" makes one/,
+      );
+      assert.match(await run("backup restore staging --from nothing -y", 1), /nothing/);
+      const { volumes, stoppedServices, advice } = await json("backup restore staging --from shop -y");
+      assert.deepEqual([await Deno.readTextFile(text), read(), stoppedServices], ["schema 1", "live", []]);
+      assert.equal(await Deno.readTextFile(text.replace("staging_db", volumes[0].keptAs)), "test data");
+      assert.match(advice[0], /keeps the users and passwords of shop/);
+      await run("remove staging --volumes");
+    },
+  );
 
   await t.step("a restore point without images needs a confirmation", async () => {
     // A node with version 0.4.0 drops the context when it rewrites a catalog.

@@ -28,6 +28,7 @@ import { StoppedServices, type StoppedServicesOptions } from "./stopped_services
 import { readRegisters, requireNoSharers, requireUsable } from "./usable_volumes.ts";
 import { denied } from "../../rpc/scope.ts";
 import type { Preview } from "../../../proto/gen/hypercore/v1/preview_pb.ts";
+import { copyAdvice, copyPreview, type DataCopy, planCopy, requireCopyable } from "./data_copies.ts";
 import { restorePreview } from "./restore_preview.ts";
 
 export interface AppRestoresOptions
@@ -36,7 +37,7 @@ export interface AppRestoresOptions
     Pick<DeletedVolumesOptions, "nodeId" | "recreate"> {
   store: AppStore;
   locks: Pick<AppLocks, "take">;
-  core: Pick<ClusterCore, "unreachable" | "list" | "replicas" | "hasMajority" | "nodes">;
+  core: Pick<ClusterCore, "unreachable" | "list" | "replicas" | "hasMajority" | "nodes" | "isMember">;
   recordSync: Pick<RecordSync, "catchUpAll">;
   inventory: Pick<AppInventory, "volumes">;
   restorePoints: Pick<RestorePoints, "list" | "currentVolumes">;
@@ -53,6 +54,8 @@ export interface RestoreRequest extends OnBehalf, Source {
    * the newest one overall.
    */
   atMs?: number;
+  /** The application whose data is copied; by default the restored one gets its own. */
+  from?: string;
   acceptsUnknownImages?: boolean;
   acceptsLowerMinimum?: boolean;
   client?: Principal;
@@ -87,6 +90,8 @@ interface RestorePlan {
   stopped: StoppedServices;
   /** The images that the restore point records. Empty if they are unknown. */
   recorded: RunImage[];
+  /** Set if the data is that of another application. The restore point then lists the volumes that get it. */
+  copy?: DataCopy;
 }
 
 type Run = RestoreRequest & { application: string; action: string };
@@ -106,7 +111,7 @@ export class AppRestores {
    */
   async restore(application: string, request: RestoreRequest): Promise<AppRestore> {
     const { locks, dataImages, nodeId } = this.#options;
-    const run = { ...request, application, action: `restore "${application}"` };
+    const run = runOf(application, request);
     const lock = await locks.take(application, run);
     try {
       const plan = await this.#plan(run);
@@ -115,7 +120,7 @@ export class AppRestores {
         stoppedBefore: dataImages.leftStopped(application),
       };
       const { keptAs, problems, warnings } = await this.#carryOut(plan, run);
-      const { restorePoint: { atMs, volumes }, deleted, stopped } = plan;
+      const { restorePoint: { atMs, volumes }, deleted, stopped, copy } = plan;
       const primaries = volumes.flatMap(({ name }) => this.#options.registers.records.holders(name));
       await readRegisters(primaries, this.#options.registers);
       return {
@@ -126,8 +131,9 @@ export class AppRestores {
           keptAs: keptAs[name] ?? "",
           isRecreated: deleted.some((each) => each.name === name),
         })),
-        unchanged: this.#options.restorePoints.currentVolumes(application).map(({ name }) => name)
-          .filter((name) => !volumes.some((each) => each.name === name)),
+        unchanged: copy?.left ??
+          this.#options.restorePoints.currentVolumes(application).map(({ name }) => name)
+            .filter((name) => !volumes.some((each) => each.name === name)),
         problems: [
           ...this.#missingVolumes(plan),
           ...this.#unavailablePaths(primaries, { ...run, deleted }),
@@ -137,7 +143,7 @@ export class AppRestores {
         advice: [
           ...warnings.map((text) => `warning: ${text}`),
           ...this.#nodeAdvice(plan, run),
-          ...this.#advice(plan, { ...run, ...before }),
+          ...copy ? copyAdvice(copy, this.#options.store) : this.#advice(plan, { ...run, ...before }),
         ],
       };
     } finally {
@@ -148,10 +154,11 @@ export class AppRestores {
   /** Returns what {@linkcode restore} would do. Throws like it, but does not require consent. */
   async preview(application: string, request: RestoreRequest): Promise<Preview> {
     const { locks, store } = this.#options;
-    const run = { ...request, application, action: `restore "${application}"`, acceptsUnknownImages: true };
+    const run = runOf(application, { ...request, acceptsUnknownImages: true });
     // Taking the lock fetches the records that the previous command wrote on another node.
     await (await locks.take(application, run)).release();
-    const { restorePoint: { atMs, volumes }, recorded, stopped } = await this.#plan(run);
+    const { restorePoint: { atMs, volumes }, recorded, stopped, copy } = await this.#plan(run);
+    if (copy !== undefined) return copyPreview(copy, atMs);
     const isRestored = (volume: string) => volumes.some(({ name }) => name === volume);
     return restorePreview({
       atMs,
@@ -166,7 +173,8 @@ export class AppRestores {
 
   async #plan(run: Run): Promise<RestorePlan> {
     const { store, restorePoints } = this.#options;
-    const { application, action, client, scope } = run;
+    const { application, from, action, client, scope } = run;
+    if (from !== undefined) requireCopyable({ application, from, action }, this.#options);
     const check = { ...this.#options, application, action, scope };
     const record = store.record(application);
     const rollout = store.rollout(application)?.value;
@@ -177,9 +185,14 @@ export class AppRestores {
     const current = restorePoints.currentVolumes(application);
     for (const { name } of current) checkVolumeRole(name, { verb: "restore", client });
     requireUsable(record === undefined ? [] : current, check);
-    const { restorePoint, earlier } = await this.#choose(run);
+    const { restorePoint: chosen, earlier } = await this.#choose({
+      ...run,
+      application: from ?? application,
+    });
+    const copy = from === undefined ? undefined : planCopy(chosen, { ...this.#options, ...run, from });
+    const restorePoint = copy ? { ...chosen, volumes: copy.volumes, missingIds: [] } : chosen;
     const names = restorePoint.volumes.map(({ name }) => name);
-    for (const name of names) {
+    for (const name of [...names, ...copy?.parts.map(({ sourceName }) => sourceName) ?? []]) {
       checkVolumeRole(name, { verb: "restore", client });
       // An administrator can have given the application a volume from outside the token's scope.
       if (scope?.owns(name) === false) {
@@ -191,8 +204,9 @@ export class AppRestores {
     requireUsable(replaced, check);
     requireNoSharers(names, check);
     const contexts = await restorePoint.readContexts();
-    const recorded = recordedImages(application, contexts.values());
-    if (recorded.length === 0 && !run.acceptsUnknownImages) {
+    // The point of a copy is that the application's own images run on the other's data.
+    const recorded = copy ? [] : recordedImages(application, contexts.values());
+    if (recorded.length === 0 && !copy && !run.acceptsUnknownImages) {
       const reason =
         "the restore point does not record its images, so the services could start on the data of another version; " +
         '"hypercore backup restore --yes" confirms that';
@@ -207,7 +221,7 @@ export class AppRestores {
     });
     stopped.check();
     const deleted = restorePoint.volumes.filter(({ name }) => !replaced.some((each) => each.name === name));
-    return { restorePoint, earlier, contexts, replaced, deleted, stopped, recorded };
+    return { restorePoint, earlier, contexts, replaced, deleted, stopped, recorded, copy };
   }
 
   async #choose({ application, action, atMs = Infinity, isOffsite, scope, signal }: Run) {
@@ -284,6 +298,7 @@ export class AppRestores {
         isOffsite,
         acceptsLowerMinimum,
         sources: Object.fromEntries(replaced.map(({ id, sourceId }) => [id, sourceId])),
+        parts: plan.copy?.parts,
         skipsHealth: stopped.images().length > 0,
         onCopied: prepare,
         signal,
@@ -406,6 +421,11 @@ export class AppRestores {
     const differing = imagesBefore.filter((image) => !isRecorded(image, recorded));
     return [...absent, ...downAdvice(application, { recorded, differing })];
   }
+}
+
+function runOf(application: string, request: RestoreRequest): Run {
+  const action = request.from ? `copy "${request.from}" to "${application}"` : `restore "${application}"`;
+  return { ...request, application, action };
 }
 
 function noRestorePoint(

@@ -97,11 +97,12 @@ export function appPreviews(
       return preview;
     },
     backup: ({ application }, context) => backups.previewBackup(application, optionsOf(context).scope),
-    restore: ({ application, atMs, offsite }, context) =>
+    restore: ({ application, from, atMs, offsite }, context) =>
       backups.previewRestore(application, {
         ...optionsOf(context),
         atMs: Number(atMs) || undefined,
         isOffsite: offsite,
+        from: from || undefined,
       }),
   };
 }

@@ -72,7 +72,7 @@ export function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       backup: { ...changes("operate", "application"), ...OWN_DATA },
       listBackups: { ...READ, ...OWN_DATA },
       pull: { ...changes("operate", "application", "imageRef"), stores: "pull the image" },
-      restore: { ...changes("operate", "application"), ...OWN_DATA },
+      restore: { ...changes("operate", "application", "from"), ...OWN_DATA },
       acknowledge: { ...changes("operate", "application"), ...OWN_DATA },
       list: {
         role: "read",
@@ -149,6 +149,7 @@ export function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(ListAppBackupsRequestSchema, { application: ownApplication, offsite: "free" }),
       rules(RestoreAppRequestSchema, {
         application: ownApplication,
+        from: ({ from }, scope) => void (from && ownApplication({ application: from }, scope)),
         ...all("free", "atMs offsite acceptsUnknownImages acceptsLowerMinimum"),
       }),
       rules(AcknowledgeAppRequestSchema, { application: ownApplication }),

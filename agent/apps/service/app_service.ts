@@ -361,11 +361,12 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         coveredFolders: backups.coveredFolders(application),
       };
     },
-    async restore({ application, atMs, offsite, acceptsUnknownImages, acceptsLowerMinimum }, context) {
+    async restore({ application, from, atMs, offsite, acceptsUnknownImages, acceptsLowerMinimum }, context) {
       const restored = await backups.restore(application, {
         ...optionsOf(context),
         atMs: Number(atMs) || undefined,
         isOffsite: offsite,
+        from: from || undefined,
         acceptsUnknownImages,
         acceptsLowerMinimum,
       });

@@ -11,6 +11,8 @@ import { isRegister, plain, type VolumeRecords } from "../volumes/volume_records
 import { randomId } from "../volumes/vote_store.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Backups } from "./backups.ts";
+import type { BackedUpVolume } from "./backup_records.ts";
+import { copiedContent, type CopiedContentOptions } from "./copied_content.ts";
 import { type Connect, type Participant, type Report, runInLockstep } from "./lockstep.ts";
 import type { OffsiteBackups, Restorer } from "./restorer.ts";
 import { loweredWarning } from "../volumes/core/mirroring.ts";
@@ -32,7 +34,9 @@ const [COPIED_ROUND, STAGED_ROUND, OFFERED_ROUND] = [3, 4, 5];
 
 export interface InPlaceRestoresOptions {
   nodeId: string;
-  manager: Pick<WorkloadManager, "stopVolumeUsers" | "resumeUsers" | "awaitUsers">;
+  manager:
+    & Pick<WorkloadManager, "stopVolumeUsers" | "resumeUsers" | "awaitUsers">
+    & CopiedContentOptions["manager"];
   replacements: Replacements;
   restores: Pick<Restores, "awaitReadable">;
   copies: { readonly mirrors?: Pick<MirroredVolumes, "awaitCopies"> };
@@ -46,7 +50,8 @@ export interface InPlaceRestoresOptions {
 
 /** The parameters of an in-place restore, as given by the coordinating node. See `RestoreTask`. */
 export interface InPlaceRequest
-  extends Partial<Pick<RestoreTask, "isOffsite" | "skipsHealth" | "sources" | "acceptsLowerMinimum">> {
+  extends
+    Partial<Pick<RestoreTask, "isOffsite" | "skipsHealth" | "sources" | "parts" | "acceptsLowerMinimum">> {
   atMs: number;
   /**
    * Called and awaited after all data has been copied, before any is replaced. If it throws, no data is
@@ -178,7 +183,7 @@ export class InPlaceRestores implements AsyncDisposable {
   }
 
   async #takePart(task: RestoreTask, participant: Participant): Promise<Report> {
-    const { nodeId, replacements, volumeRecords, restorer, backups } = this.#options;
+    const { nodeId, replacements, volumeRecords, restorer, offsite, backups, manager } = this.#options;
     using scope = new AbortScope([participant.signal, this.#closing.signal]);
     const { signal } = scope;
     await untilAborted(this.#loaded.promise, signal);
@@ -191,17 +196,24 @@ export class InPlaceRestores implements AsyncDisposable {
     });
     const names = registers.map(({ name }) => name);
     const barrier = (report?: Report) => untilAborted(participant.barrier(report), signal);
+    const choice = { atMs, isExact: true, signal };
+    const open = (source: BackedUpVolume) =>
+      task.isOffsite ? offsite.openBackup(source, choice) : restorer.open(source, choice);
+    const warnings: string[] = [];
     using kept = new DisposableStack();
     const work = async () => {
       await barrier();
       const restores: Restore[] = [];
       for (const register of registers) {
-        const choice = { atMs, isExact: true, signal };
-        const source = { id: task.sources[register.id] ?? register.id, name: register.name };
-        const backup = task.isOffsite
-          ? this.#options.offsite.openBackup(source, choice)
-          : restorer.open(source, choice);
-        restores.push({ register, ...await backup });
+        const { id, name } = register;
+        const parts = task.parts.filter(({ volumeId }) => volumeId === id);
+        if (parts.length === 0) {
+          restores.push({ register, ...await open({ id: task.sources[id] ?? id, name }) });
+          continue;
+        }
+        const copied = await copiedContent(name, { parts, open, manager, signal });
+        restores.push({ register, atMs, content: copied.content });
+        warnings.push(...copied.warnings);
       }
       await replacements.check(restores, task);
       await barrier();
@@ -243,10 +255,10 @@ export class InPlaceRestores implements AsyncDisposable {
       throw cannot(`restore volume "${left}"`, "precondition", `${reason}; repeat the restore`);
     }
     problems.push(...await this.#options.restores.awaitReadable(names, signal));
-    const warnings = [
+    warnings.push(
       ...offers.filter(lowersMinimum).map(({ register }) => loweredWarning(register, 1)),
       ...await this.#options.copies.mirrors?.awaitCopies(names, signal) ?? [],
-    ];
+    );
     return { keptAs, problems, warnings };
   }
 

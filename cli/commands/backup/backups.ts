@@ -9,7 +9,7 @@ import { PreviewService } from "../../../proto/gen/hypercore/v1/preview_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { printPreview } from "../../client/previews.ts";
 import { BACKING_UP, RESTORING, showProgress } from "../../client/operations.ts";
-import { exitCode } from "../../exit.ts";
+import { CommandError, exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -19,7 +19,7 @@ import { withElapsedTime } from "../../output/elapsed_time.ts";
 import { formatAge, formatLines, formatTable, formatTime } from "../../output/mod.ts";
 import { resolveApplication } from "../../current_project/mod.ts";
 
-type Options = ClientOptions & { json?: true; offsite?: true; at?: number };
+type Options = ClientOptions & { json?: true; offsite?: true; at?: number; from?: string };
 
 /**
  * Runs `hypercore backup APP`. Also fails if the restore point was stored, but lacks a writable bind mount
@@ -145,8 +145,10 @@ export async function restore(
         keptAs === undefined ? "" : `; the replaced data is kept as ${keptAs}`
       }`
     ),
-    ...unchanged.map((name) => `${name} is not in this backup, and stays as it is`),
-    `${application} is restored as of ${at}${
+    ...unchanged.map((name) =>
+      `${name} is not ${options.from ? "copied" : "in this backup"}, and stays as it is`
+    ),
+    `${application} ${options.from ? `has the data of ${options.from}` : "is restored"} as of ${at}${
       request.offsite ? ", from an offsite backup" : ""
     }; acknowledge with: ${commandLine`hypercore backup acknowledge ${application}`}`,
     ...folders.map((path) =>
@@ -173,19 +175,30 @@ export async function restore(
  */
 async function confirmRestore(application: string, options: Options & { yes?: true }, io: Io) {
   const action = `Cannot restore "${application}"`;
-  const { moments, coveredFolders, offsite } = await restorePoints(application, {
+  const { from } = options;
+  const { moments, coveredFolders, offsite } = await restorePoints(from ?? application, {
     action,
     options,
     io,
   });
   const restorePoint = moments[indexAsOf(moments, options.at || Infinity)];
-  const folders = restorePoint?.volumes.flatMap((name) => coveredFolders[name] ?? []) ?? [];
-  const request = { application, atMs: BigInt(options.at ?? 0), offsite, acceptsUnknownImages: options.yes };
-  if (restorePoint === undefined) return { ...request, folders };
+  const folders = from ? [] : restorePoint?.volumes.flatMap((name) => coveredFolders[name] ?? []) ?? [];
+  const request = {
+    application,
+    from,
+    atMs: BigInt(options.at ?? 0),
+    offsite,
+    acceptsUnknownImages: options.yes,
+  };
+  if (restorePoint === undefined && !from) return { ...request, folders };
   const api = connectApi(options, io);
   const preview = await api.client(PreviewService).restore(request, { timeoutMs: 0 }).catch(
     api.failure(action),
   );
+  // An agent that ignores the field would restore the application's own backup.
+  if (from && !preview.questions.some(({ field }) => field === "from")) {
+    throw new CommandError(`${action}: --from needs a newer release of Hypercore; first upgrade the nodes`);
+  }
   await printPreview(preview, io);
   if (preview.questions.length === 0) return { ...request, folders };
   for (const { text } of options.yes ? [] : preview.questions) {

@@ -71,12 +71,21 @@ function addRestoreCommands(parent: Command, io: Io, finish: Finish): void {
       ),
     )
     .addOption(
+      onlyFlag(
+        parsed(
+          "--from <application>",
+          "copy the mounted data of another application's backup, such as production's",
+          parseName,
+        ),
+      ),
+    )
+    .addOption(
       switchOption("--offsite", "restore from an offsite backup (default if the nodes have no backups)"),
     )
     .addOption(
       switchOption(
         "-y, --yes",
-        "do not ask before replacing a managed directory, restoring unknown images, or lowering min_copies",
+        "do not ask before replacing a managed directory, copying with --from, restoring unknown images, or lowering min_copies",
       ),
     )
     .action(lazyAction(async () => (await load()).restore, { io, finish }));

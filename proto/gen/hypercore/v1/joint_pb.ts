@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/joint.proto.
  */
 export const file_hypercore_v1_joint: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvam9pbnQucHJvdG8SDGh5cGVyY29yZS52MSJzChVSZWNyZWF0ZVZvbHVtZVJlcXVlc3QSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRINCgVhdF9tcxgDIAEoAxISCgppc19vZmZzaXRlGAQgASgIEh0KFWFjY2VwdHNfbG93ZXJfbWluaW11bRgFIAEoCCI8ChZSZWNyZWF0ZVZvbHVtZVJlc3BvbnNlEhAKCHByb2JsZW1zGAEgAygJEhAKCHdhcm5pbmdzGAIgAygJIsgBCgpKb2ludE9yZGVyEioKBmJhY2t1cBgBIAEoCzIYLmh5cGVyY29yZS52MS5CYWNrdXBUYXNrSAASLAoHcmVzdG9yZRgCIAEoCzIZLmh5cGVyY29yZS52MS5SZXN0b3JlVGFza0gAEikKBXJvdW5kGAMgASgLMhguaHlwZXJjb3JlLnYxLkpvaW50Um91bmRIABIsCgdvZmZzaXRlGAQgASgLMhkuaHlwZXJjb3JlLnYxLk9mZnNpdGVUYXNrSABCBwoFb3JkZXIi9wEKCkJhY2t1cFRhc2sSNAoGY29waWVzGAEgAygLMiQuaHlwZXJjb3JlLnYxLkJhY2t1cFRhc2suQ29waWVzRW50cnkSDAoEa2VlcBgCIAEoDRIQCghpc193aG9sZRgDIAEoCBISCgpoYXNfb3RoZXJzGAQgASgIEhUKDXJldHJ5X3NlY29uZHMYBSABKA0SFwoKa2VlcF9kYWlseRgGIAEoDUgAiAEBEhEKCWlzX21hbnVhbBgHIAEoCBotCgtDb3BpZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBQg0KC19rZWVwX2RhaWx5IsMCCgtSZXN0b3JlVGFzaxIKCgJpZBgBIAEoCRINCgVhdF9tcxgCIAEoAxI3Cgdob2xkZXJzGAMgAygLMiYuaHlwZXJjb3JlLnYxLlJlc3RvcmVUYXNrLkhvbGRlcnNFbnRyeRISCgppc19vZmZzaXRlGAQgASgIEhQKDHNraXBzX2hlYWx0aBgFIAEoCBI3Cgdzb3VyY2VzGAYgAygLMiYuaHlwZXJjb3JlLnYxLlJlc3RvcmVUYXNrLlNvdXJjZXNFbnRyeRIdChVhY2NlcHRzX2xvd2VyX21pbmltdW0YByABKAgaLgoMSG9sZGVyc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEaLgoMU291cmNlc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiLQoLT2Zmc2l0ZVRhc2sSDQoFbGFiZWwYASABKAkSDwoHdm9sdW1lcxgCIAMoCSI4CgpKb2ludFJvdW5kEioKB3JlcG9ydHMYASADKAsyGS5oeXBlcmNvcmUudjEuSm9pbnRSZXBvcnQitgIKC0pvaW50UmVwb3J0Eg8KB2lzX2xhc3QYASABKAgSDwoHdm9sdW1lcxgCIAMoCRIQCghjbG9ja19tcxgDIAEoAxINCgVhdF9tcxgEIAEoAxINCgV0aW1lcxgFIAMoAxINCgVub2RlcxgGIAMoCRI2CgdrZXB0X2FzGAcgAygLMiUuaHlwZXJjb3JlLnYxLkpvaW50UmVwb3J0LktlcHRBc0VudHJ5EhAKCHByb2JsZW1zGAggAygJEg8KB3JldHJpZXMYCSABKAgSKgoGb2ZmZXJzGBQgAygLMhouaHlwZXJjb3JlLnYxLlJlc3RvcmVPZmZlchIQCgh3YXJuaW5ncxgVIAMoCRotCgtLZXB0QXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIpYCCgxSZXN0b3JlT2ZmZXISLQoIcmVnaXN0ZXIYASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRIPCgdjb3B5X2lkGAIgASgJEg0KBWF0X21zGAMgASgBEhAKCHVudGlsX21zGAQgASgBEi8KBWltYWdlGAUgASgLMiAuaHlwZXJjb3JlLnYxLlJlc3RvcmVPZmZlci5JbWFnZRp0CgVJbWFnZRISCgpzaXplX2J5dGVzGAEgASgBEioKBXN0YW1wGAIgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyU3RhbXASKwoHbWlycm9ycxgDIAMoCzIaLmh5cGVyY29yZS52MS5SZWdpc3RlckNvcHkyqgEKDEpvaW50U2VydmljZRJDCghUYWtlUGFydBIYLmh5cGVyY29yZS52MS5Kb2ludE9yZGVyGhkuaHlwZXJjb3JlLnYxLkpvaW50UmVwb3J0KAEwARJVCghSZWNyZWF0ZRIjLmh5cGVyY29yZS52MS5SZWNyZWF0ZVZvbHVtZVJlcXVlc3QaJC5oeXBlcmNvcmUudjEuUmVjcmVhdGVWb2x1bWVSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_register]);
+  fileDesc("ChhoeXBlcmNvcmUvdjEvam9pbnQucHJvdG8SDGh5cGVyY29yZS52MSJzChVSZWNyZWF0ZVZvbHVtZVJlcXVlc3QSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRINCgVhdF9tcxgDIAEoAxISCgppc19vZmZzaXRlGAQgASgIEh0KFWFjY2VwdHNfbG93ZXJfbWluaW11bRgFIAEoCCI8ChZSZWNyZWF0ZVZvbHVtZVJlc3BvbnNlEhAKCHByb2JsZW1zGAEgAygJEhAKCHdhcm5pbmdzGAIgAygJIsgBCgpKb2ludE9yZGVyEioKBmJhY2t1cBgBIAEoCzIYLmh5cGVyY29yZS52MS5CYWNrdXBUYXNrSAASLAoHcmVzdG9yZRgCIAEoCzIZLmh5cGVyY29yZS52MS5SZXN0b3JlVGFza0gAEikKBXJvdW5kGAMgASgLMhguaHlwZXJjb3JlLnYxLkpvaW50Um91bmRIABIsCgdvZmZzaXRlGAQgASgLMhkuaHlwZXJjb3JlLnYxLk9mZnNpdGVUYXNrSABCBwoFb3JkZXIi9wEKCkJhY2t1cFRhc2sSNAoGY29waWVzGAEgAygLMiQuaHlwZXJjb3JlLnYxLkJhY2t1cFRhc2suQ29waWVzRW50cnkSDAoEa2VlcBgCIAEoDRIQCghpc193aG9sZRgDIAEoCBISCgpoYXNfb3RoZXJzGAQgASgIEhUKDXJldHJ5X3NlY29uZHMYBSABKA0SFwoKa2VlcF9kYWlseRgGIAEoDUgAiAEBEhEKCWlzX21hbnVhbBgHIAEoCBotCgtDb3BpZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBQg0KC19rZWVwX2RhaWx5IuwCCgtSZXN0b3JlVGFzaxIKCgJpZBgBIAEoCRINCgVhdF9tcxgCIAEoAxI3Cgdob2xkZXJzGAMgAygLMiYuaHlwZXJjb3JlLnYxLlJlc3RvcmVUYXNrLkhvbGRlcnNFbnRyeRISCgppc19vZmZzaXRlGAQgASgIEhQKDHNraXBzX2hlYWx0aBgFIAEoCBI3Cgdzb3VyY2VzGAYgAygLMiYuaHlwZXJjb3JlLnYxLlJlc3RvcmVUYXNrLlNvdXJjZXNFbnRyeRIdChVhY2NlcHRzX2xvd2VyX21pbmltdW0YByABKAgSJwoFcGFydHMYCCADKAsyGC5oeXBlcmNvcmUudjEuQ29waWVkUGFydBouCgxIb2xkZXJzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ARouCgxTb3VyY2VzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASJ/CgpDb3BpZWRQYXJ0EhEKCXZvbHVtZV9pZBgBIAEoCRIPCgdzdWJwYXRoGAIgASgJEhEKCXNvdXJjZV9pZBgDIAEoCRITCgtzb3VyY2VfbmFtZRgEIAEoCRIWCg5zb3VyY2Vfc3VicGF0aBgFIAEoCRINCgVsYWJlbBgGIAEoCSItCgtPZmZzaXRlVGFzaxINCgVsYWJlbBgBIAEoCRIPCgd2b2x1bWVzGAIgAygJIjgKCkpvaW50Um91bmQSKgoHcmVwb3J0cxgBIAMoCzIZLmh5cGVyY29yZS52MS5Kb2ludFJlcG9ydCK2AgoLSm9pbnRSZXBvcnQSDwoHaXNfbGFzdBgBIAEoCBIPCgd2b2x1bWVzGAIgAygJEhAKCGNsb2NrX21zGAMgASgDEg0KBWF0X21zGAQgASgDEg0KBXRpbWVzGAUgAygDEg0KBW5vZGVzGAYgAygJEjYKB2tlcHRfYXMYByADKAsyJS5oeXBlcmNvcmUudjEuSm9pbnRSZXBvcnQuS2VwdEFzRW50cnkSEAoIcHJvYmxlbXMYCCADKAkSDwoHcmV0cmllcxgJIAEoCBIqCgZvZmZlcnMYFCADKAsyGi5oeXBlcmNvcmUudjEuUmVzdG9yZU9mZmVyEhAKCHdhcm5pbmdzGBUgAygJGi0KC0tlcHRBc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEilgIKDFJlc3RvcmVPZmZlchItCghyZWdpc3RlchgBIAEoCzIbLmh5cGVyY29yZS52MS5SZWdpc3RlclZhbHVlEg8KB2NvcHlfaWQYAiABKAkSDQoFYXRfbXMYAyABKAESEAoIdW50aWxfbXMYBCABKAESLwoFaW1hZ2UYBSABKAsyIC5oeXBlcmNvcmUudjEuUmVzdG9yZU9mZmVyLkltYWdlGnQKBUltYWdlEhIKCnNpemVfYnl0ZXMYASABKAESKgoFc3RhbXAYAiABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJTdGFtcBIrCgdtaXJyb3JzGAMgAygLMhouaHlwZXJjb3JlLnYxLlJlZ2lzdGVyQ29weTKqAQoMSm9pbnRTZXJ2aWNlEkMKCFRha2VQYXJ0EhguaHlwZXJjb3JlLnYxLkpvaW50T3JkZXIaGS5oeXBlcmNvcmUudjEuSm9pbnRSZXBvcnQoATABElUKCFJlY3JlYXRlEiMuaHlwZXJjb3JlLnYxLlJlY3JlYXRlVm9sdW1lUmVxdWVzdBokLmh5cGVyY29yZS52MS5SZWNyZWF0ZVZvbHVtZVJlc3BvbnNlYgZwcm90bzM", [file_hypercore_v1_register]);
 
 /**
  * @generated from message hypercore.v1.RecreateVolumeRequest
@@ -246,6 +246,13 @@ export type RestoreTask = Message<"hypercore.v1.RestoreTask"> & {
    * @generated from field: bool accepts_lower_minimum = 7;
    */
   acceptsLowerMinimum: boolean;
+
+  /**
+   * If a volume has parts, they replace its data instead of its own backup.
+   *
+   * @generated from field: repeated hypercore.v1.CopiedPart parts = 8;
+   */
+  parts: CopiedPart[];
 };
 
 /**
@@ -254,6 +261,53 @@ export type RestoreTask = Message<"hypercore.v1.RestoreTask"> & {
  */
 export const RestoreTaskSchema: GenMessage<RestoreTask> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_joint, 4);
+
+/**
+ * A directory in the backup of another volume, and its place in a restored volume. An empty subpath is the
+ * whole volume.
+ *
+ * @generated from message hypercore.v1.CopiedPart
+ */
+export type CopiedPart = Message<"hypercore.v1.CopiedPart"> & {
+  /**
+   * @generated from field: string volume_id = 1;
+   */
+  volumeId: string;
+
+  /**
+   * @generated from field: string subpath = 2;
+   */
+  subpath: string;
+
+  /**
+   * @generated from field: string source_id = 3;
+   */
+  sourceId: string;
+
+  /**
+   * @generated from field: string source_name = 4;
+   */
+  sourceName: string;
+
+  /**
+   * @generated from field: string source_subpath = 5;
+   */
+  sourceSubpath: string;
+
+  /**
+   * Names the part in messages.
+   *
+   * @generated from field: string label = 6;
+   */
+  label: string;
+};
+
+/**
+ * Describes the message hypercore.v1.CopiedPart.
+ * Use `create(CopiedPartSchema)` to create a new message.
+ */
+export const CopiedPartSchema: GenMessage<CopiedPart> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_joint, 5);
 
 /**
  * A participant's task in an offsite backup. Used only by OffsiteNodeService.
@@ -281,7 +335,7 @@ export type OffsiteTask = Message<"hypercore.v1.OffsiteTask"> & {
  * Use `create(OffsiteTaskSchema)` to create a new message.
  */
 export const OffsiteTaskSchema: GenMessage<OffsiteTask> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 5);
+  messageDesc(file_hypercore_v1_joint, 6);
 
 /**
  * Starts the next round of a backup or restore in which several nodes take part. Contains the reports that
@@ -301,7 +355,7 @@ export type JointRound = Message<"hypercore.v1.JointRound"> & {
  * Use `create(JointRoundSchema)` to create a new message.
  */
 export const JointRoundSchema: GenMessage<JointRound> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 6);
+  messageDesc(file_hypercore_v1_joint, 7);
 
 /**
  * @generated from message hypercore.v1.JointReport
@@ -397,7 +451,7 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
  * Use `create(JointReportSchema)` to create a new message.
  */
 export const JointReportSchema: GenMessage<JointReport> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 7);
+  messageDesc(file_hypercore_v1_joint, 8);
 
 /**
  * A primary's consent to restore a volume in place. See `Offer` in
@@ -437,7 +491,7 @@ export type RestoreOffer = Message<"hypercore.v1.RestoreOffer"> & {
  * Use `create(RestoreOfferSchema)` to create a new message.
  */
 export const RestoreOfferSchema: GenMessage<RestoreOffer> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 8);
+  messageDesc(file_hypercore_v1_joint, 9);
 
 /**
  * @generated from message hypercore.v1.RestoreOffer.Image
@@ -464,7 +518,7 @@ export type RestoreOffer_Image = Message<"hypercore.v1.RestoreOffer.Image"> & {
  * Use `create(RestoreOffer_ImageSchema)` to create a new message.
  */
 export const RestoreOffer_ImageSchema: GenMessage<RestoreOffer_Image> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_joint, 8, 0);
+  messageDesc(file_hypercore_v1_joint, 9, 0);
 
 /**
  * Consistent backups and restores of volumes on several nodes, for nodes only. Implemented in agent/storage/backups/mod.ts.
