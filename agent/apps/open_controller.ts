@@ -1,4 +1,5 @@
 import { membersBelow, UPDATE_ORDER_LEVEL } from "../cluster/core/upgrades.ts";
+import { SecretRecords } from "../cluster/secrets/secret_records.ts";
 import { checkReplacement } from "../scheduling/placement/replacement_check.ts";
 import type { NodeContext } from "../subsystem.ts";
 import { newId } from "../workloads/mod.ts";
@@ -103,6 +104,7 @@ function appChanges(
     leftVolumes,
     preflight: new Preflight({ nodeId, store, core, view: appsView, placer, manager, network }),
     workloadSecrets,
+    secrets: new SecretRecords(options.cluster.records),
     volumes,
     images,
     imageChoice,

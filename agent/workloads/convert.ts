@@ -32,6 +32,7 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     isSingleWorker: workload.isSingleWorker,
     isReady: workload.wasReady && workload.claimedAtMs === undefined && phase === "running",
     claimedAtMs: BigInt(workload.claimedAtMs ?? 0),
+    secretsStamp: record.secretsStamp,
     copyProblem: workload.copyProblem,
     crashes: workload.crashes,
     exposedPort: record.exposedPort,

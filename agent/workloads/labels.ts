@@ -93,6 +93,8 @@ export interface WorkloadRecord {
    * after a restart.
    */
   lastSleep?: string;
+  /** Identifies the values of the secrets with which the process has started. */
+  secretsStamp?: string;
   /** Id of the node that has taken over the workload with its volumes. This instance never starts again. */
   givenTo?: string;
   /** Id of the source node during a move with volumes to this node. The source node owns the workload until the handover. */
@@ -174,6 +176,7 @@ export function encodeState(record: Omit<WorkloadRecord, "request">): Record<str
     "scope-suspended": record.isSuspended ? "1" : "",
     asleep: record.isAsleep ? "1" : "",
     "last-sleep": record.lastSleep ?? "",
+    ...(record.secretsStamp && { "secrets-stamp": record.secretsStamp }),
     ...(record.pause && { pause: record.pause }),
     "taken-from": record.takenFrom ?? "",
   };
@@ -269,6 +272,7 @@ export function decodeLabels(
     const exitReason = labels[`${LABEL_PREFIX}exit-reason`] ?? "";
     const notice = labels[`${LABEL_PREFIX}notice`] ?? "";
     const lastSleep = labels[`${LABEL_PREFIX}last-sleep`] ?? "";
+    const secretsStamp = labels[`${LABEL_PREFIX}secrets-stamp`];
     const outcome = labels[`${LABEL_PREFIX}outcome`];
     const health = labels[`${LABEL_PREFIX}health`];
     const pause = labels[`${LABEL_PREFIX}pause`];
@@ -293,6 +297,7 @@ export function decodeLabels(
       ...(exitReason !== "" && { exitReason }),
       ...(notice !== "" && { notice }),
       ...(lastSleep !== "" && { lastSleep }),
+      ...(secretsStamp && { secretsStamp }),
       ...((health === "healthy" || health === "unhealthy") && { health }),
       ...((outcome === "completed" || outcome === "failed") && { outcome }),
       ...(labels[`${LABEL_PREFIX}held`] === "1" && { isHeld: true }),

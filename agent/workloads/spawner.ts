@@ -246,6 +246,7 @@ async function createAndRoute(
   if (record.generation === 1) await context.options.later.scopeRoom?.requireStart(workload);
   await context.options.later.requireLease?.(workload, signal);
   const secrets = await context.openSecrets(workload, signal);
+  if (secrets.secretsStamp) workload.record = { ...workload.record, secretsStamp: secrets.secretsStamp };
   await using _ports = await reservePorts(context, spec);
   using place = await context.startsOf(spec).acquire(signal);
   const beganMs = context.options.nowMs();

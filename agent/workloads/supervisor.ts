@@ -359,6 +359,7 @@ export class Supervisor {
       await requireGrants(this.#context, { request: record.request, spec: workload.spec, signal });
       const checks = await rejectSecondServer(this.#context, record.request);
       const secrets = await this.#context.openSecrets(workload, signal);
+      next.secretsStamp = secrets.secretsStamp;
       using permit = await this.#context.startsOf(workload.spec).acquire(signal);
       const options = { signal, labels: encodeState(next), ...secrets, ...checks };
       const start = () => engine.restart(workload.id, options);

@@ -2,7 +2,9 @@ import assert from "node:assert/strict";
 import type { ContainerSpec } from "../../runtime/engine.ts";
 import { until } from "../support/until.ts";
 import { AUDIT_FILE } from "../../agent/api/audit/audit_log.ts";
-import { startNodes, type TestNode } from "./nodes.ts";
+import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { runCli } from "../../cli/testing/run_cli.ts";
+import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
 
 const SET = "hypercore.v1.SecretService/Set";
 const REMOVE = "hypercore.v1.SecretService/Remove";
@@ -63,4 +65,31 @@ Deno.test("secrets reach only the containers that use them, on any node, and cha
   for (const value of ["first-value", "second-value", "api-value"]) {
     assert.ok(!seen.includes(value) && !seen.includes(btoa(value)), value);
   }
+
+  const secretEnv = { KEY: "api" };
+  const services = [
+    { name: "site", template: { imageRef: "web:1", constraints: ["node.name=n2"], secretEnv } },
+    { name: "cache", template: { imageRef: "cache:1", memory: 64 } },
+  ];
+  const deploy = async (subject) => {
+    const request = { application: { name: "shop", services }, commit: { id: "1234567890", subject } };
+    const [{ event: { value: plan } }] = await Array.fromAsync(clientOf(n1, AppService).deploy(request));
+    await untilRecordsAgree(cluster.nodes);
+    return plan.changes.map(({ service, action }) => `${action} ${service}`).sort().join();
+  };
+  const cli = async (...args) =>
+    (await runCli([...args, "--api", `127.0.0.1:${n1.running.apiAddress.port}`])).out;
+  await deploy("Open the shop");
+  await set(n1, "api", "api-value");
+  assert.equal(await deploy("Set the same value"), "keep cache,keep site");
+  assert.doesNotMatch(await cli("check"), /earlier value of a secret/);
+  await set(n1, "api", "new-value");
+  assert.match(await cli("check"), /site runs with an earlier value of a secret/);
+  assert.equal(await deploy("Rotate the \x1b[2Jkey"), "keep cache,recreate site");
+  assert.equal(starts.at(-1), "KEY=new-value");
+  assert.equal(await deploy("Change nothing"), "keep cache,keep site");
+  assert.match(
+    await cli("apps", "shop"),
+    /deploy \(1234567 Rotate the \?\[2Jkey\)[^]*\(1234567 Open the shop\)/,
+  );
 });

@@ -94,6 +94,7 @@ export class AppChanges {
           ? earlier.project
           : undefined,
         cause: `rollback to ${earlier.number}`,
+        commit: earlier.commit,
         isRollback: true,
         isNamed: (service) =>
           earlier.services.some((release) =>

@@ -1,11 +1,12 @@
 import { create } from "@bufbuild/protobuf";
 import type { BackupPolicy } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type {
-  Application,
-  AppRevision,
-  Merge,
-  Service,
-  SharedData,
+import {
+  type Application,
+  type AppRevision,
+  CommitSchema,
+  type Merge,
+  type Service,
+  type SharedData,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { MountSourcesSchema } from "../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { parseBackup } from "../../spec/backup_plan.ts";
@@ -34,9 +35,13 @@ import { ChangeApplier } from "./apply.ts";
 import { requireTranslatedRoutes } from "./translated_routes.ts";
 import { withDeployedLabelPlaces } from "./label_places.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
+import { excerpt } from "../../../runtime/lib/text.ts";
+
+/** Number of characters of a commit's subject that a revision keeps. */
+const MAX_SUBJECT_LENGTH = 200;
 
 export interface DeployOptions
-  extends ChangeOptions, Pick<Next, "backup">, Pick<ChoiceRequest, "keepsBuilds"> {
+  extends ChangeOptions, Pick<Next, "backup" | "commit">, Pick<ChoiceRequest, "keepsBuilds"> {
   /** Number of copies for the volumes of services that do not declare one. See `DeployRequest.copies`. */
   copies?: number;
   /** See `DeployRequest.min_copies`. */
@@ -72,7 +77,7 @@ export class Deployer {
   /** Deploys an application. Replicas of unchanged services are kept. */
   async deploy(
     application: Application,
-    { backup, copies = 0, minCopies = 0, pullPolicy = "", only = [], recreated = [], ...options }:
+    { backup, copies = 0, minCopies = 0, pullPolicy = "", only = [], recreated = [], commit, ...options }:
       DeployOptions = {},
   ): Promise<Change> {
     const { name, contents } = application;
@@ -122,8 +127,19 @@ export class Deployer {
         baseOf(current),
         undeclaredOf(services),
       );
+      const outdated = this.#withOutdatedSecrets(name, baseOf(current))
+        .filter(({ service }) => isChosen(service) && (selection.isStarted?.(service) ?? true));
       return {
         ...selection,
+        isUsable: (id) => !outdated.some((each) => each.id === id),
+        notes: [
+          ...new Set(outdated.map(({ service }) => `a secret of ${service} has changed since its start`)),
+        ],
+        commit: commit &&
+          create(CommitSchema, {
+            id: excerpt(commit.id, 64),
+            subject: excerpt(commit.subject, MAX_SUBJECT_LENGTH),
+          }),
         contents,
         deployed: application,
         project: selection.project ?? application.project ?? "",
@@ -153,6 +169,17 @@ export class Deployer {
       ...new AppCopies(name, this.#options).remembered(before, { ...undeclared, volumes }),
       backup: this.#rememberedBackup(name, before),
     };
+  }
+
+  /** Returns the replicas that run with an earlier value of a secret. */
+  #withOutdatedSecrets(name: string, base: AppRevision | undefined): { id: string; service: string }[] {
+    const { core, secrets } = this.#options;
+    const states = new Map(core.replicas(name).map(({ workload }) => [workload.id, workload]));
+    return (base?.services ?? []).flatMap(({ service, replicaIds }) =>
+      replicaIds.flatMap((id) => states.get(id) ?? [])
+        .filter((state) => secrets.isOutdatedIn(state, service.template))
+        .map(({ id }) => ({ id, service: service.name }))
+    );
   }
 
   /**

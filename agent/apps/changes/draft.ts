@@ -162,7 +162,7 @@ export class Drafter {
       before: baseOf(current),
       given: asked.copies,
     });
-    plan.notes.push(...finalExitNotes(changes));
+    plan.notes.push(...finalExitNotes(changes), ...asked.notes ?? []);
     plan.warnings.push(...earlierImages);
     plan.warnings.push(...asked.warnings ?? []);
     plan.details.push(...copies.details);

@@ -156,6 +156,7 @@ export function nextRevision(
     createdBy: by ?? "",
     isOfTenant: current && isOfTenant(current.revision),
     cause,
+    commit: next.commit,
     backup,
     copies,
     minCopies,

@@ -3,6 +3,7 @@
 import type { BackupPolicy } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type {
   Application,
+  Commit,
   Content,
   Plan,
   Service,
@@ -16,6 +17,7 @@ import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { PortAccessRecorder } from "../../network/ports/access/recorder.ts";
 import type { OnBehalf, Principal } from "../../rpc/principal.ts";
 import type { Scope } from "../../rpc/scope.ts";
+import type { SecretRecords } from "../../cluster/secrets/secret_records.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import type { Images } from "../../storage/images/images.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
@@ -61,6 +63,7 @@ export interface AppChangesOptions
   uniqueness: Pick<Uniqueness, "lockAll">;
   limits: Pick<ScopeLimits, "refusal" | "check" | "reserve">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
+  secrets: Pick<SecretRecords, "isOutdatedIn">;
   imageChoice: Pick<ImageChoice, "choose" | "keep" | "keepServiceImages">;
   dataImages: Pick<DataImages, "noteRemoval" | "requireNamed" | "leftStopped">;
   dataHistory: Pick<DataHistory, "check" | "note">;
@@ -161,6 +164,7 @@ export interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptio
   /** Returns whether the change applies to a service. By default, it applies to all services. */
   isChosen?: (service: string) => boolean;
   cause: string;
+  commit?: Commit;
   /**
    * New backup policy for the services that do not declare their own. An interval of zero removes the policy.
    */
@@ -196,6 +200,7 @@ export interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptio
    */
   dormant?: string[];
   warnings?: string[];
+  notes?: string[];
   /** Throws if a new service would write to the data of an orphaned service that the deployment keeps. */
   checkOrphans?: (sharedData: readonly SharedData[]) => void;
   /**

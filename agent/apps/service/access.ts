@@ -88,7 +88,7 @@ export function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       ...ORIGIN_FIELDS,
       rules(DeployRequestSchema, {
         ...all("nested", "application backup"),
-        ...all("free", "dryRun onlyConverts services recreated copies minCopies keepsBuilds"),
+        ...all("free", "dryRun onlyConverts services recreated copies minCopies keepsBuilds commit"),
         pullPolicy: "free",
         acceptsLaterData: "free",
         allowsSharedWrites: "free",

@@ -135,6 +135,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         pendingGrants,
         allowsSharedWrites,
         trustsLoadedImages,
+        commit,
       },
       context,
     ) {
@@ -158,6 +159,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         backup,
         copies,
         minCopies,
+        commit,
       };
       const protectionsBefore = rollouts.protections.wanted(application.name);
       let change = await changes.deploy(application, { ...asked, convertsFirst: !dryRun });

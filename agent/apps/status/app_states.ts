@@ -273,7 +273,7 @@ function lineageOf(revisions: readonly StoredRevision[], desired: string): Set<s
 }
 
 function revisionState(
-  { number, createdAtMs, createdBy, cause, services, previous }: AppRevision,
+  { number, createdAtMs, createdBy, cause, commit, services, previous }: AppRevision,
   { before, status, problem }: {
     before: AppRevision | undefined;
     status: RevisionState["status"];
@@ -284,7 +284,16 @@ function revisionState(
   const changes = before === undefined && previous !== ""
     ? []
     : changesBetween(before?.services ?? [], services).filter(({ action }) => action !== "keep");
-  return create(RevisionStateSchema, { number, createdAtMs, createdBy, cause, status, problem, changes });
+  return create(RevisionStateSchema, {
+    number,
+    createdAtMs,
+    createdBy,
+    cause,
+    commit,
+    status,
+    problem,
+    changes,
+  });
 }
 
 export interface AppUrlsOptions {

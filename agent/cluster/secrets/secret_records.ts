@@ -1,8 +1,13 @@
+import type { VmSpawnRequest, WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import { excerpt } from "../../../runtime/lib/text.ts";
 import { isSecretName, SECRET_NAME_RULE, SECRET_PREFIX, secretKey } from "../../spec/secrets.ts";
+import type { StoredRecord } from "../records/core/record.ts";
 import type { Records } from "../records/records.ts";
 import { SEALING_BYTES } from "../records/wire.ts";
+import { requestedSecrets } from "./requested_secrets.ts";
+import { isOutdated } from "./secret_stamps.ts";
 
 /** Maximum number of secrets in the cluster. Creating more is rejected. */
 export const MAX_SECRETS = 32_768;
@@ -20,9 +25,9 @@ export interface StoredSecret {
 
 /** Secrets of workloads, in encrypted records that all members store. */
 export class SecretRecords {
-  readonly #records: Pick<Records, "get" | "list" | "put" | "remove">;
+  readonly #records: Pick<Records, "get" | "list" | "put" | "remove" | "open">;
 
-  constructor(records: Pick<Records, "get" | "list" | "put" | "remove">) {
+  constructor(records: Pick<Records, "get" | "list" | "put" | "remove" | "open">) {
     this.#records = records;
   }
 
@@ -47,11 +52,21 @@ export class SecretRecords {
     if (value.length > MAX_SECRET_BYTES) {
       refuse("invalid", `its value has ${value.length} bytes, the limit is ${MAX_SECRET_BYTES}`);
     }
-    const isNew = this.#records.get(secretKey(name)) === undefined;
-    if (isNew && this.#records.list(SECRET_PREFIX).length >= MAX_SECRETS) {
+    const present = this.#records.get(secretKey(name));
+    // A pipeline may set the same value before each deploy, which must restart nothing.
+    if (present !== undefined && this.#hasValue(present, value)) return;
+    if (present === undefined && this.#records.list(SECRET_PREFIX).length >= MAX_SECRETS) {
       refuse("exhausted", `the limit of ${MAX_SECRETS} secrets is reached; remove unused ones`);
     }
     await this.#records.put(secretKey(name), value, { isSecret: true });
+  }
+
+  /** Reports whether a workload that was started from `request` runs with an earlier value of one of its secrets. */
+  isOutdatedIn(state: WorkloadState, request: VmSpawnRequest): boolean {
+    return isOutdated(
+      state,
+      requestedSecrets(request).flatMap((name) => this.#records.get(secretKey(name)) ?? []),
+    );
   }
 
   /** Removes a secret. Throws `not-found` if it does not exist. */
@@ -60,6 +75,14 @@ export class SecretRecords {
       throw cannot(`remove secret "${printable(name)}"`, "not-found", "it does not exist");
     }
     await this.#records.remove(secretKey(name));
+  }
+
+  #hasValue(record: StoredRecord, value: Uint8Array): boolean {
+    try {
+      return sha256Hex(this.#records.open(record)) === sha256Hex(value);
+    } catch {
+      return false; // A value that this node cannot decrypt must be replaceable.
+    }
   }
 }
 

@@ -5,6 +5,7 @@ import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { secretKey, secretNameOf, type SecretSources } from "../../spec/secrets.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import type { Records } from "../records/records.ts";
+import { stampOf } from "./secret_stamps.ts";
 
 /** Maximum time to wait for a secret or file content that this node has not received yet, in milliseconds. */
 const ARRIVAL_MS = 2_000;
@@ -19,6 +20,8 @@ export interface OpenedSecrets {
   files: RamFile[];
   /** Environment variables as `KEY=value`. */
   env: string[];
+  /** Identifies the values of the secrets; see {@linkcode stampOf}. */
+  secretsStamp?: string;
 }
 
 /** Decrypts the secrets and file contents of workloads that this node starts. */
@@ -42,8 +45,10 @@ export class WorkloadSecrets {
   async open(sources: SecretSources, signal?: AbortSignal): Promise<OpenedSecrets> {
     const opened: OpenedSecrets = { files: [], env: [] };
     if (keysOf(sources).length === 0) return opened;
+    const secrets: StoredRecord[] = [];
     const read = async (key: string) => {
       const record = await this.#find(key, signal);
+      if (secretNameOf(key) !== undefined) secrets.push(record);
       return new Uint8Array((await this.#joined.promise).open(record));
     };
     for (const { record, ...file } of sources.files) {
@@ -52,7 +57,7 @@ export class WorkloadSecrets {
     for (const [variable, name] of Object.entries(sources.secretEnv)) {
       opened.env.push(`${variable}=${textOf(await read(secretKey(name)), { variable, name })}`);
     }
-    return opened;
+    return secrets.length === 0 ? opened : { ...opened, secretsStamp: stampOf(secrets) };
   }
 
   /**

@@ -40,6 +40,7 @@ import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { DomainNetwork } from "../../network/certificates/domain_check.ts";
 import type { Certificates } from "../../network/certificates/mod.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
+import { SecretRecords } from "../../cluster/secrets/secret_records.ts";
 import { PortAccessRecords } from "../../network/ports/access/records.ts";
 import type { PublishedPorts } from "../../network/ports/mod.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
@@ -128,6 +129,7 @@ export function openCheck(options: CheckOptions): Check {
     repositoryNodes,
     folders,
     portAccess: new PortAccessRecords(records),
+    secrets: new SecretRecords(records),
   });
   const limits = async () => [...await limitUses(options), ...storeLimits(records)];
   const probeOptions = {

@@ -15,6 +15,7 @@ import { declaredCopies } from "../../apps/core/copies.ts";
 import { desiredReplicas } from "../../apps/core/situation.ts";
 import { shareData } from "../../apps/core/start_plan.ts";
 import { observe, unavailableIds } from "../../apps/core/problems.ts";
+import type { SecretRecords } from "../../cluster/secrets/secret_records.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
 import type { RepositoryNodes } from "../../storage/backups/repository_nodes.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -54,6 +55,7 @@ export interface SnapshotsOptions {
   folders: Pick<DirectoryRecords, "uses">;
   offsite: Pick<Offsite, "state">;
   portAccess: Pick<PortAccessRecords, "list">;
+  secrets: Pick<SecretRecords, "isOutdatedIn">;
   log: Log;
 }
 
@@ -317,6 +319,8 @@ export class Snapshots {
         state,
         request,
         isComplete: whole !== undefined,
+        hasOutdatedSecret: state.status === "running" && (whole !== undefined || !state.requestIsCut) &&
+          this.#options.secrets.isOutdatedIn(state, request),
         hasLoadedImage: imageDigest !== "" && isLoaded.get(imageRef)!,
         isProtected: imageDigest !== "" && replica !== undefined && apps.hasCopies(replica.application),
         volumes: [...own, ...others],

@@ -385,6 +385,7 @@ export class Sleeper implements WorkloadSleeper {
       isAsleep: true,
       generation: record.generation + 1,
       waitedMs: undefined,
+      secretsStamp: secrets.secretsStamp,
     });
     const checks = await rejectSecondServer(this.#context, record.request);
     const container = await engine.prepare(id, { signal, labels, ...secrets, ...checks });
@@ -407,7 +408,14 @@ export class Sleeper implements WorkloadSleeper {
     const secrets = await this.#context.openSecrets(workload, signal);
     if (await resumeVm(this.#context, workload, { ...secrets, signal })) return;
     const generation = workload.record.generation + 1;
-    const next: WorkloadRecord = { ...workload.record, isAsleep: false, generation, startedAtMs };
+    const { secretsStamp } = secrets;
+    const next: WorkloadRecord = {
+      ...workload.record,
+      isAsleep: false,
+      generation,
+      startedAtMs,
+      secretsStamp,
+    };
     const isPrepared = container !== undefined && isDeepStrictEqual(this.#prepared.get(id), secrets);
     const waitedMs = isPrepared ? await this.#startPrepared(id, signal) : undefined;
     if (waitedMs !== undefined) {

@@ -187,7 +187,7 @@ function serviceRow(service: ServiceState): string[] {
 }
 
 function revisionRow(revision: RevisionState, nowMs: number): string[] {
-  const { number, createdAtMs, createdBy, cause, status, problem, changes } = revision;
+  const { number, createdAtMs, createdBy, cause, commit, status, problem, changes } = revision;
   const changed = changes.filter(({ action }) => action !== "keep").map(({ service, action }) =>
     `${action} ${service}`
   );
@@ -195,7 +195,7 @@ function revisionRow(revision: RevisionState, nowMs: number): string[] {
     String(number),
     formatAge(nowMs - Number(createdAtMs)),
     createdBy,
-    cause,
+    commit ? `${cause} (${commit.id.slice(0, 7)} ${commit.subject.slice(0, 50)})` : cause,
     problem === "" ? status : `${status}: ${problem}`,
     changed.join(", "),
   ];
@@ -273,12 +273,15 @@ function appJson(
   };
 }
 
-function revisionJson({ number, createdAtMs, createdBy, cause, status, problem, changes }: RevisionState) {
+function revisionJson(
+  { number, createdAtMs, createdBy, cause, commit, status, problem, changes }: RevisionState,
+) {
   return {
     number: Number(number),
     createdAt: formatTime(createdAtMs),
     createdBy,
     cause,
+    commit: commit && { id: commit.id, subject: commit.subject },
     status,
     problem: problem || undefined,
     changes: changesJson(changes),

@@ -35,7 +35,11 @@ export async function secretSet(
   const api = connectApi(options, io);
   await api.client(SecretService).set({ name, value }).catch(api.failure(`Cannot set secret "${name}"`));
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
-  await printDone(`Saved the secret "${name}". Workloads get this value at their next start.`, io, options);
+  await printDone(
+    `Saved the secret "${name}". Workloads get this value at their next start, or with "hypercore up".`,
+    io,
+    options,
+  );
 }
 
 /** Runs `hypercore secret list`. */

@@ -37,10 +37,13 @@ Deno.test("the value of a secret is read from standard input, a file or the term
   });
   assert.deepEqual(
     [typed.err, raw],
-    ['Value of typed: \nSaved the secret "typed". Workloads get this value at their next start.\n', [
-      true,
-      false,
-    ]],
+    [
+      'Value of typed: \nSaved the secret "typed". Workloads get this value at their next start, or with "hypercore up".\n',
+      [
+        true,
+        false,
+      ],
+    ],
   );
   assert.deepEqual(values, [
     ["db", hex("pässword")],

@@ -119,13 +119,18 @@ function Revision(
     nowMs: number;
   },
 ) {
-  const { number, createdAtMs, createdBy, cause, status, problem, changes } = revision;
+  const { number, createdAtMs, createdBy, cause, commit, status, problem, changes } = revision;
   return (
     <li>
       <div class="head">
         <strong>{String(number)}</strong>
         <Status status={status} />
         <span>{cause} by {createdBy || "–"}</span>
+        {commit && (
+          <span>
+            <code>{commit.id.slice(0, 7)}</code> {commit.subject}
+          </span>
+        )}
         <time dateTime={new Date(Number(createdAtMs)).toISOString()}>
           {formatTime(Number(createdAtMs), nowMs)}
         </time>

@@ -19,14 +19,14 @@ export interface StoredRecord {
   value?: Uint8Array;
   /** Whether `value` is encrypted; `Records.open` decrypts it. */
   isSealed: boolean;
+  /** SHA-256 of a sealed value's salted plaintext; empty if the value is not sealed. */
+  contentHash: Uint8Array;
 }
 
 /** A record with the signature and other fields that replication needs. */
 export interface SignedRecord extends StoredRecord {
   /** Id of the key that encrypts the value; empty if the value is not sealed. */
   sealedWith: string;
-  /** SHA-256 of a sealed value's salted plaintext; empty if the value is not sealed. */
-  contentHash: Uint8Array;
   /**
    * Version vector for the detection of concurrent writes. Lists the earlier writers, newest first, each with its latest version as
    * `counter@writer`, separated by spaces. See {@linkcode descend}.

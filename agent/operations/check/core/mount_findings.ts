@@ -7,7 +7,7 @@ import type { Snapshot } from "./snapshot.ts";
 /**
  * Returns a warning for each mount whose source was replaced on the host while its workload was running. Such
  * mounts are known only if the nodes were probed. Also warns about each service that has tried to change
- * something through the read-only Docker socket, and about edited files that other nodes would not get.
+ * something through the read-only Docker socket, about edited files that other nodes would not get, and about outdated secrets.
  */
 export function mountFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "workloads">): Finding[] {
   const findings = workloads.flatMap((workload) => {
@@ -31,6 +31,7 @@ export function mountFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "wo
   });
   findings.push(...workloads.filter(({ state }) => state.hasWrittenToSocket).map(socketFinding));
   findings.push(...workloads.filter(({ state }) => state.copyProblem !== "").map(outdatedCopyFinding));
+  findings.push(...workloads.filter(({ hasOutdatedSecret }) => hasOutdatedSecret).map(secretFinding));
   // Report a problem only once for all replicas of a service on the same node.
   return [...new Map(findings.map((each) => [`${each.subject} ${each.aspect}`, each])).values()];
 }
@@ -46,6 +47,21 @@ function outdatedCopyFinding(workload: Snapshot["workloads"][number]): Finding {
       `a failover would give ${service} older files, because the edits of its mounted files are not stored. ` +
       workload.state.copyProblem,
     remedy: "remove that cause; the agent keeps trying to store the edits",
+  };
+}
+
+function secretFinding(workload: Snapshot["workloads"][number]): Finding {
+  const { replica } = workload.request;
+  const name = replica ? `${replica.application}/${replica.service}` : workload.name;
+  return {
+    status: "warning",
+    topic: "mount",
+    subject: ownerOf(workload).subject,
+    aspect: `${name} secret`,
+    text: `${replica?.service ?? "it"} runs with an earlier value of a secret`,
+    remedy: `${
+      replica ? '"hypercore up" or ' : ""
+    }"${commandLine`hypercore restart ${name}`}" applies the new one`,
   };
 }
 

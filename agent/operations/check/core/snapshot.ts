@@ -124,6 +124,8 @@ export interface WorkloadInfo {
    */
   request: VmSpawnRequest;
   isComplete: boolean;
+  /** Whether the workload runs with an earlier value of one of its secrets. */
+  hasOutdatedSecret?: boolean;
   /** Memory that the workload uses, excluding the page cache, in MiB. Absent if its node did not respond. */
   usedMemoryMib?: number;
   /** Whether the workload's image was loaded from an archive, so that no registry has it. */

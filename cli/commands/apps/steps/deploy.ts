@@ -6,6 +6,7 @@
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { exitCode } from "../../../exit.ts";
 import { awaitManagedDirectories } from "../data/managed_directories.ts";
+import { commitOf } from "../plan/commit.ts";
 import { type Attempt, attemptOf, type Planned } from "../plan/planned.ts";
 import { withChangeConsent } from "../rollout/change_consent.ts";
 import { followRollout, type Rollout } from "../rollout/rollout.ts";
@@ -34,6 +35,7 @@ export function deploy({ project, request, json, options, isDryRun, action, note
  * exit code.
  */
 export async function follow(rollout: Rollout, attempt: Attempt): Promise<number> {
+  if (!attempt.isDryRun) attempt.request.commit = await commitOf(attempt.project.folder);
   const code = await withChangeConsent((consent) => {
     Object.assign(attempt.request, consent);
     return followRollout(rollout, attempt.io);

@@ -1,0 +1,29 @@
+import { create } from "@bufbuild/protobuf";
+import { type Commit, CommitSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+
+/** Returns the commit that is checked out in a directory; undefined without Git, a repository or a commit. */
+export async function commitOf(directory: string): Promise<Commit | undefined> {
+  try {
+    // Root may run this in a repository that a service can write, so Git must start no program from its settings.
+    const { success, stdout } = await new Deno.Command("git", {
+      args: [
+        "-C",
+        directory,
+        "log",
+        "-1",
+        "--no-show-signature",
+        "--encoding=UTF-8",
+        "--format=%H%n%s",
+        "--",
+      ],
+      env: { GIT_ALLOW_PROTOCOL: "" },
+      stdin: "null",
+      signal: AbortSignal.timeout(5_000),
+    }).output();
+    const [id, subject] = new TextDecoder().decode(stdout).split("\n");
+    return success ? create(CommitSchema, { id, subject }) : undefined;
+  } catch (error) {
+    if (error instanceof Deno.errors.NotFound) return undefined;
+    throw error;
+  }
+}
