@@ -1,6 +1,6 @@
 /**
  * `make test-long NAME=everyday`: moves a project in as the README says, and then runs each block of docs/guides/everyday.md as it is
- * written, with Debian's PostgreSQL 15 and 17. It also gets a file back, and runs the pipeline of docs/guides/platform.md.
+ * written, with Debian's PostgreSQL 15 and 17. It also gets a file back, and runs the pipeline of docs/guides/ci.md.
  * The test prints what the commands have printed.
  *
  * @module
@@ -251,10 +251,10 @@ function restore(reader: Reader, { part, time }: { part: string; time: string })
   return run(reader, reader.guide.block(part).replace(/--at \S+/, `--at ${time} --yes`));
 }
 
-/** Returns the only command of the guide to platforms that contains `part`, with the address of the first node. */
+/** Returns the only command of the guide to CI that contains `part`, with the address of the first node. */
 function pipelineCommand(part: string): string {
-  const found = commandsOf("docs/guides/platform.md").filter((command) => command.includes(part));
-  assert.equal(found.length, 1, `docs/guides/platform.md has ${found.length} commands with "${part}"`);
+  const found = commandsOf("docs/guides/ci.md").filter((command) => command.includes(part));
+  assert.equal(found.length, 1, `docs/guides/ci.md has ${found.length} commands with "${part}"`);
   return found[0].replace("10.0.0.1", TestLan.address(0));
 }
 
