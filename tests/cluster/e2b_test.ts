@@ -225,18 +225,19 @@ Deno.test({
   );
 
   await t.step(
-    "a node that is away fails the list only for the tenants that have sandboxes there",
+    "a node that is away fails the list only for the tenants that have paused sandboxes there",
     async () => {
       const [running] = await idsOf(bolt), paused = await Sandbox.create(bolt);
       await paused.pause();
       const idle = await optionsOf("idle", "acme-*");
+      await Sandbox.create(idle);
       await call("ClusterAdminService/Cordon", { node: "n1", cordoned: false });
       const { core } = n1.running.cluster;
       await until("n1 knows n2's sandboxes", () => {
         const claimed = core.list().map(({ workload }) => workload).filter(({ claimedAtMs }) =>
           claimedAtMs > 0n
         );
-        return claimed.map(({ status }) => status).sort().join() === "paused,running";
+        return claimed.map(({ status }) => status).sort().join() === "paused,running,running";
       });
       await n2[Symbol.asyncDispose]();
       await until("n2 is away", () => core.nodes().some(({ life }) => life !== "live"));

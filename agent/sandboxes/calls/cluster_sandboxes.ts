@@ -134,12 +134,12 @@ export class ClusterSandboxes {
     return { sandboxes: parts.flat(), missingNodes: this.#missingNodes(client, missing) };
   }
 
-  /** A live node can have given out any member. A dead node can have paused a sandbox, whatever its deadline was. */
+  /** A live node can have given out any member. A dead node keeps only its paused sandboxes. */
   #missingNodes(client: Principal, silent: Record<string, string>): string[] {
     const members = this.#options.core.list().filter(({ nodeName, isLive, workload }) => {
       const pool = workload.sourceRequest?.job?.pool;
-      const mayBeClaimed = isLive ? Object.hasOwn(silent, nodeName) : workload.claimedAtMs > 0n;
-      return pool && mayBeClaimed && covers(client, pool);
+      const mayExist = isLive ? Object.hasOwn(silent, nodeName) : workload.status === "paused";
+      return pool && mayExist && covers(client, pool);
     });
     return [...new Set(members.map(({ nodeName }) => nodeName))].sort();
   }
