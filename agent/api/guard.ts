@@ -114,15 +114,16 @@ export function retryHeader({ retryAfterSeconds }: AccessRefusal): Record<string
 /** Returns why a client may not call a method with this rule, whatever the request is; undefined if it may. */
 export function missingRight(
   principal: Principal,
-  rule: Pick<AccessRule, "role" | "scope" | "needsDataRight">,
+  rule: Pick<AccessRule, "role" | "scope" | "needsDataRight" | "readsLogs">,
 ): string | undefined {
   const { name, role, scope } = principal;
   if (rule.role === "none") return undefined;
-  if (!hasRole(principal, rule.role)) {
+  if (!hasRole(principal, rule.role) && !(rule.readsLogs && principal.readsLogs)) {
     if (principal.isSuspended) {
       return `the scope "${scope}" is suspended, so "${name}" can only read; ask an administrator`;
     }
-    return `it needs the role "${rule.role}", and "${name}" has the role "${role}"`;
+    const alternative = rule.readsLogs ? " or a token with --logs" : "";
+    return `it needs the role "${rule.role}"${alternative}, and "${name}" has the role "${role}"`;
   }
   if (scope === undefined) return undefined;
   if (rule.scope === undefined) {
@@ -151,7 +152,7 @@ export function holdCall(
   if (client === LOCAL && bearerOf(auth) !== undefined) return undefined;
   return policy.openCalls?.hold(isStep ? undefined : client.name, () => {
     const current = authenticate(auth, policy);
-    return !("kind" in current) && hasRole(current, client.role);
+    return !("kind" in current) && hasRole(current, client.role) && current.readsLogs === client.readsLogs;
   });
 }
 

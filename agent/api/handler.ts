@@ -118,7 +118,7 @@ export function apiHandler(options: ApiHandlerOptions): ApiHandler {
       countCalls(count),
       stopAtLostAccess(),
       translateErrors(log),
-      redactForReaders(),
+      redactForReaders(table),
       limitToScopes(table),
       guardHostPrivileges(table, view),
       guardLink(table, core),

@@ -15,16 +15,19 @@ import {
   VmSpawnRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { InspectResponseSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
+import { callName } from "../rpc/access.ts";
 import { CLIENT, type Principal } from "../rpc/principal.ts";
 import { needsAdmin } from "../spec/host/host_privileges.ts";
 import { REDACTED, redactMessage } from "../spec/redaction.ts";
+import type { AccessTable } from "./interceptors.ts";
 
-/** Returns an interceptor that applies {@linkcode visibleTo} to every response. */
-export function redactForReaders(): Interceptor {
+/** Returns an interceptor that applies {@linkcode visibleTo} to every response, except to logs. */
+export function redactForReaders(table: AccessTable): Interceptor {
   return (next) => async (request) => {
     const client = request.contextValues.get(CLIENT)?.principal;
     const response = await next(request);
     if (!isRedacted(request.method.output, client)) return response;
+    if (table.get(callName(request.method))?.readsLogs) return response;
     const options = { schema: request.method.output, client };
     if (!response.stream) return { ...response, message: visibleTo(response.message, options) };
     const { message: messages } = response;

@@ -45,7 +45,14 @@ import type { ClusterSubsystem } from "../cluster/mod.ts";
 import type { SchedulingSubsystem } from "../scheduling/mod.ts";
 import type { NodeContext } from "../subsystem.ts";
 import type { TrustSubsystem } from "../trust/mod.ts";
-import { type AccessRule, type ClientApi, clientApi, peerApi, type Recorded } from "../rpc/access.ts";
+import {
+  type AccessRule,
+  type ClientApi,
+  clientApi,
+  peerApi,
+  READ_LOGS,
+  type Recorded,
+} from "../rpc/access.ts";
 import type { Audit } from "../rpc/audit_entry.ts";
 import { polledMetrics } from "../rpc/metrics.ts";
 import type { Feature } from "../rpc/mod.ts";
@@ -73,8 +80,6 @@ import type { PoolRecords } from "../scheduling/pools/pool_records.ts";
 const SPAWN: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["name"] } };
 const CHANGE: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["id"] } };
 const INSPECT: AccessRule = { role: "read", scope: "request" };
-/** Reading logs requires the role "operate", because logs can contain secrets. */
-const READ_CONTENT: AccessRule = { role: "operate", scope: "request" };
 const ENTER = { role: "operate", scope: "request", entersWorkload: true } as const;
 const SESSION: Recorded = { fields: ["id"], isSession: true };
 const COMMAND: Recorded = { fields: ["id"], isSlow: true };
@@ -261,7 +266,7 @@ function clusterApi(calls: ClusterCalls): ClientApi {
       spawn: { ...SPAWN, isOverridable: true },
       stop: { ...CHANGE, isOverridable: true },
       list: { role: "read", scope: "any", filter: (all, scope) => scope.list(all) },
-      logs: READ_CONTENT,
+      logs: READ_LOGS,
     },
     fields: [
       ...SPAWN_FIELDS,
@@ -295,7 +300,7 @@ function workloadApi(methods: ServiceImpl<typeof WorkloadService>): ClientApi {
       resume: CHANGE,
       extend: CHANGE,
       forwardPort: { ...ENTER, recorded: CONNECTION },
-      streamLogs: { ...READ_CONTENT, ...BY_LOGS },
+      streamLogs: { ...READ_LOGS, ...BY_LOGS },
       exec: { ...ENTER, ...BY_EXEC_SYNC, recorded: SESSION },
       execSync: { ...ENTER, recorded: COMMAND },
       attach: { ...ENTER, ...BY_LOGS, recorded: SESSION },

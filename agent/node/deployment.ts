@@ -10,6 +10,7 @@ import type { PortAccessRecorder } from "../network/ports/access/recorder.ts";
 import type { NodeTunnel } from "../network/tunnel/mod.ts";
 import { ownLogTag } from "../operations/logs/log_tag.ts";
 import { openLogs } from "../operations/logs/mod.ts";
+import type { Proxy } from "../proxy/mod.ts";
 import type { Audit } from "../rpc/audit_entry.ts";
 import {
   openCron,
@@ -23,6 +24,7 @@ import type { NodeContext } from "../subsystem.ts";
 export interface DeploymentOptions
   extends Omit<SchedulingOptions, "storeEdits" | "checkMounts" | "stateTags"> {
   engine: ContainerEngine;
+  proxy: Proxy;
   /** Returns the current time for schedules, in milliseconds since the epoch. */
   scheduleClock: () => number;
   audit: Audit;

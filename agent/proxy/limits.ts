@@ -67,6 +67,8 @@ export interface ProxyLimits {
    * progress.
    */
   halfCloseGraceMs: number;
+  /** Time until the response begins from which a request is logged as slow, milliseconds. */
+  slowRequestMs: number;
   /**
    * Maximum number of connections per upstream and worker. A request gets 503 if it cannot get a connection,
    * or if the connection is evicted.
@@ -194,6 +196,7 @@ export const DEFAULT_LIMITS: Readonly<ProxyLimits> = {
   lingerTotalMs: 30_000,
   lingerBytes: 1024 ** 3,
   halfCloseGraceMs: 2_000,
+  slowRequestMs: 1_000,
   maxUpstreamConnections: 4096,
   maxIdleUpstreamConnections: 256,
   upstreamIdleTimeoutMs: 30_000,

@@ -22,6 +22,7 @@ import { hostPortsOf, storeGroups, UNGROUPED } from "./routing/route_groups.ts";
 import { PasswordThread } from "./rules/password_thread.ts";
 import { SleepingInWorkers } from "./sleep/sleeping_workloads.ts";
 import { sumStats } from "./telemetry/counters.ts";
+import { type RequestEntry, RequestLog } from "./telemetry/request_log.ts";
 import { ServiceCounters, type ServiceRequests } from "./telemetry/service_requests.ts";
 import { followCertificateFiles } from "./tls/certificate_files.ts";
 import { HandOvers } from "./tls/hand_overs.ts";
@@ -57,6 +58,7 @@ export { portKey } from "./ports.ts";
 export { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits } from "./limits.ts";
 export type { NameClient, NameTable } from "./names/table.ts";
 export { AccessLogFile } from "./telemetry/access_log_file.ts";
+export { ownerOf, type RequestEntry, RequestLog } from "./telemetry/request_log.ts";
 export { percentileMs, sumByWorkload } from "./telemetry/counters.ts";
 export type * from "./types.ts";
 
@@ -386,6 +388,15 @@ class Supervisor implements ReplaceableProxy {
   async requests(): Promise<WorkloadRequests[]> {
     const counters = await Promise.all(this.#running().map(({ remote }) => remote.requests()));
     return counters.flatMap((workloads) => workloads ?? []);
+  }
+
+  async takeRequestLog(): Promise<RequestEntry[]> {
+    const taken = await Promise.all(this.#running().map(({ remote }) => remote.takeRequestLog()));
+    const log = new RequestLog();
+    for (const entry of taken.flatMap((entries) => entries ?? []).sort((a, b) => a.atMs - b.atMs)) {
+      log.add(entry);
+    }
+    return log.take();
   }
 
   async takeServiceRequests(): Promise<ServiceRequests[]> {

@@ -6,6 +6,7 @@ import type { ProxyLimits } from "./limits.ts";
 import type { LookUp, NameTable } from "./names/table.ts";
 import type { PathRule } from "./rules/path_rule.ts";
 import type { AccessLogOptions } from "./telemetry/access_log.ts";
+import type { RequestEntry } from "./telemetry/request_log.ts";
 import type { ServiceRequests } from "./telemetry/service_requests.ts";
 
 export interface ProxyOptions {
@@ -417,6 +418,8 @@ export interface Proxy extends AsyncDisposable {
   requests(): Promise<WorkloadRequests[]>;
   /** Returns the client requests since the previous call, one entry per service. */
   takeServiceRequests(): Promise<ServiceRequests[]>;
+  /** Returns the failed and slow client requests since the previous call, oldest first. */
+  takeRequestLog(): Promise<RequestEntry[]>;
 }
 
 /**

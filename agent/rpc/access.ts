@@ -19,6 +19,8 @@ export interface AccessRule {
   scope?: "request" | "any";
   /** Set if a client with a scope needs the right to its scope's secrets, backups and exports (`--data`). */
   needsDataRight?: true;
+  /** Set if the call only reads logs. A token with `--logs` may make it despite its role `read`. */
+  readsLogs?: true;
   /**
    * Set if the call gives access to the inside of the workload named in the field `id`. If that workload has
    * host privileges, the call needs the role `admin`.
@@ -73,6 +75,9 @@ export interface MethodRule<Response = Message> extends AccessRule {
 
 /** Access rule for a read-only call that every token without a scope may make. */
 export const READ: AccessRule = { role: "read" };
+
+/** Access rule for a call that returns logs. The role `read` is not enough, because logs can contain secrets. */
+export const READ_LOGS: AccessRule = { role: "operate", scope: "request", readsLogs: true };
 
 /** Addition to a rule that lets a token with `--data` make the call for an object in its scope. */
 export const OWN_DATA = { scope: "request", needsDataRight: true } as const;

@@ -16,6 +16,8 @@ export interface Principal {
   grants?: Grants;
   /** Set if a client with a scope may use the secrets, backups and volume exports in its scope. */
   managesData?: true;
+  /** Set if a client with the role `read` may also read logs. */
+  readsLogs?: true;
   /** Set if the role is `read` because the scope is suspended. */
   isSuspended?: true;
 }

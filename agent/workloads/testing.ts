@@ -13,6 +13,7 @@ import type {
   DomainCertificate,
   PortFailure,
   RelayTable,
+  RequestEntry,
   Route,
   RouteChanges,
   RouteGroup,
@@ -190,12 +191,19 @@ export class FakeProxy {
     return Promise.resolve([]);
   }
 
+  /** The failed and slow requests that the agent has not taken yet. */
+  readonly requestLog: RequestEntry[] = [];
+
   setHop(): Promise<void> {
     return Promise.resolve();
   }
 
   requests(): Promise<WorkloadRequests[]> {
     return Promise.resolve([]);
+  }
+
+  takeRequestLog(): Promise<RequestEntry[]> {
+    return Promise.resolve(this.requestLog.splice(0));
   }
 
   takeServiceRequests(): Promise<never[]> {

@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
+import { requestEntry } from "../../agent/proxy/testing/request_entry.ts";
 import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
+import { FakeProxy } from "../../agent/workloads/testing.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService, type RolloutEvent } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
@@ -32,8 +34,11 @@ Deno.test("the log of a service has the lines of all its containers", async (t) 
   const dataDir = await Deno.makeTempDir({ prefix: "hc-logs-" });
   stack.defer(() => Deno.remove(dataDir, { recursive: true }));
   const engines = { n1: talkingEngine("n1"), n2: talkingEngine("n2"), n3: talkingEngine("n3") };
+  const proxies = { n1: new FakeProxy(), n2: new FakeProxy() };
   const { nodes: [n1, n2] } = stack.use(
-    await startNodes(["n1", "n2"], (name) => ({ parts: { engine: engines[name as "n1"] } })),
+    await startNodes(["n1", "n2"], (name) => ({
+      parts: { engine: engines[name as "n1"], proxy: proxies[name as "n1"] },
+    })),
   );
   const { host, port } = n1.running.cluster.membership.self.address;
   const parts = { identity: memoryIdentity(), engine: engines.n3 };
@@ -129,8 +134,59 @@ Deno.test("the log of a service has the lines of all its containers", async (t) 
     assert.deepEqual([out, code], ["web:2 on n2\n", 0]);
     assert.equal(err, "hypercore: Earlier lines on n3 may be missing: the node is down\n");
     assert.equal((await logs("blog")).err, "");
+    assert.match(
+      (await logs("--requests", "blog")).err,
+      /^hypercore: The requests to n3 are missing: the node is down$/m,
+    );
     third = await startThird();
     assert.equal((await logs("shop/web")).out, "web:1 on n3\nlast words\nweb:2 on n2\n");
+  });
+
+  await t.step("failed and slow requests come from all nodes, and end with their application", async () => {
+    const requests = async (...args: string[]) =>
+      (await logs("--requests", "--json", ...args)).out.split("\n").filter(Boolean).map((line) =>
+        JSON.parse(line).id
+      ).join();
+    assert.equal(await deploy("store", { web: ["store:1", "n1"], api: ["api:1", "n1"] }), "");
+    await until("n2 knows it", async () => (await runCli(["logs", "store/api", ...at(n2)])).out !== "");
+    const workloadId = (await engines.n1.list()).find(({ image }) => image === "store:1")!.id;
+    proxies.n2.requestLog.push(
+      requestEntry({ service: "store/web", workloadId, id: "a", atMs: 1_000, path: "/\x1b[2J" }),
+      requestEntry({ service: "store/api", workloadId: "", slot: 0, id: "c", atMs: 3_000, status: 503 }),
+      requestEntry({ service: "blog/web", id: "other" }),
+    );
+    proxies.n1.requestLog.push(
+      requestEntry({ service: workloadId, workloadId, slot: 0, id: "b", atMs: 2_000 }),
+    );
+    const { out, err, code } = await logs("--requests", "store");
+    assert.deepEqual([err, code], ["", 0]);
+    assert.deepEqual(out.trimEnd().split("\n").map((line) => line.split(/ {2,}/).join("|")), [
+      "TIME|STATUS|DURATION|WAITED|REPLICA|NODE|REQUEST|ID|CAUSE",
+      "1970-01-01T00:00:01.000Z|502|30 ms|2 ms|store/web.1|n2|GET shop.test/?[2J|a|it broke",
+      "1970-01-01T00:00:02.000Z|502|30 ms|2 ms|store/web.1|n1|GET shop.test/|b|it broke",
+      "1970-01-01T00:00:03.000Z|503|30 ms|2 ms|store/api|n2|GET shop.test/|c|it broke",
+    ]);
+    assert.equal(await requests("store/web"), "a,b");
+    assert.equal(await requests(workloadId), "a,b");
+    assert.equal(await requests("store", "--tail", "1"), "c");
+    assert.equal(
+      await requests("store", "--since", "1970-01-01T00:00:02Z", "--until", "1970-01-01T00:00:02Z"),
+      "b",
+    );
+    assert.match((await logs("--requests", "store/wob")).err, /has the services web, api/);
+    assert.match(
+      (await logs("--requests", "store", "blog")).err,
+      /give one application, service or workload/,
+    );
+    assert.match((await logs("--requests", "-f", "store")).err, /cannot be used with/);
+
+    assert.equal(await problemOf(apps.remove({ application: "store" })), "");
+    assert.equal(await deploy("store", { web: ["store:1", "n1"] }), "");
+    assert.equal(
+      (await logs("--requests", "store")).err,
+      'hypercore: Found no failed or slow requests of "store"\n',
+    );
+    assert.equal(await problemOf(apps.remove({ application: "store" })), "");
   });
 
   await t.step("a resumed call repeats no line, and has those of replicas that came and went", async () => {

@@ -12,6 +12,8 @@ import { ClusterService, VmSpawnRequestSchema } from "../../proto/gen/cluster/se
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
+import { requestEntry } from "../../agent/proxy/testing/request_entry.ts";
+import { FakeProxy } from "../../agent/workloads/testing.ts";
 import { LogService } from "../../proto/gen/hypercore/v1/log_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { NameService } from "../../proto/gen/hypercore/v1/name_pb.ts";
@@ -74,7 +76,7 @@ const OPERATE = words(`
   ClusterService/Logs ClusterService/Spawn ClusterService/Stop
   FileService/Read FileService/Stat FileService/Write
   ImageService/FindBlobs ImageService/Load ImageService/Pull ImageService/RemoveImage
-  LogService/Read LogService/Search
+  LogService/ListRequests LogService/Read LogService/Search
   MirrorService/Compare MirrorService/Set
   CoverService/Settle CoverService/FindWriters
   OffsiteService/BackUp OffsiteService/Restore
@@ -87,6 +89,11 @@ const OPERATE = words(`
   VolumeService/Acknowledge VolumeService/CheckRoom VolumeService/Export VolumeService/Import VolumeService/Remove VolumeService/SetAside
   WorkloadService/ExecSync WorkloadService/Extend WorkloadService/ForwardPort WorkloadService/Resume WorkloadService/Suspend
   WorkloadService/Attach WorkloadService/Exec WorkloadService/Restart WorkloadService/Spawn WorkloadService/StreamLogs
+`);
+
+/** Calls that `--logs` adds to the role `read`. */
+const LOGS = words(`
+  /logs ClusterService/Logs LogService/ListRequests LogService/Read LogService/Search WorkloadService/StreamLogs
 `);
 
 /** Calls with which a token with a scope manages the folders and builds of its applications. */
@@ -176,7 +183,10 @@ async function messages<T>(stream: AsyncIterable<T>): Promise<T[]> {
 
 Deno.test("each token can do what its role and scope say, on every node", async (t) => {
   await using stack = new AsyncDisposableStack();
-  const { nodes: [n1, n2] } = stack.use(await startNodes(["n1", "n2"], () => ({ parts: { token: LOCAL } })));
+  const proxies = { n1: new FakeProxy(), n2: new FakeProxy() };
+  const { nodes: [n1, n2] } = stack.use(
+    await startNodes(["n1", "n2"], (name) => ({ parts: { token: LOCAL, proxy: proxies[name as "n1"] } })),
+  );
   const local = stack.use(clientsOf(n1, LOCAL));
   const create = async (name: string, role: string, scope = "") =>
     (await local.tokens.create({ name, role, scope, images: scope === "" ? [] : ["web"] })).token;
@@ -207,6 +217,26 @@ Deno.test("each token can do what its role and scope say, on every node", async 
       "ci operate",
       "eve admin",
     ]);
+  });
+
+  await t.step("--logs adds the logs to the role read, and nothing else", async () => {
+    const { token } = await local.tokens.create({ name: "lou", role: "read", readsLogs: true });
+    for (const call of Object.keys(access).filter((call) => !PUBLIC.includes(call))) {
+      assert.equal(await statusOf(n2, call, token) === 403, ![...READ, ...LOGS].includes(call), call);
+    }
+    const { id } = await local.cluster.spawn({ imageRef: "web:1", name: "talker", node: "n1" });
+    // Other responses would lose the end of this line for the role read.
+    const line = "job ended with exit code 1: GET /a?b failed";
+    n1.engine.writeLog(id, `${line}\n`);
+    using lou = clientsOf(n2, token);
+    await until("n2 knows the workload", () => n2.running.cluster.core.find(id).kind === "found");
+    assert.equal((await lou.logs.search({ names: ["talker"] })).lines.at(-1)!.text, line);
+    assert((await lou.cluster.logs({ id })).logs.includes(line));
+    await local.cluster.stop({ id });
+    await until("n2 has forgotten it", () => n2.running.cluster.core.find(id).kind !== "found");
+    await local.tokens.remove({ name: "lou" });
+    const operator = local.tokens.create({ name: "lou", role: "operate", readsLogs: true });
+    await assert.rejects(operator, /--logs \(reads_logs\) is for the role read/);
   });
 
   await t.step("a scope, also for lists and by id", async () => {
@@ -272,6 +302,7 @@ Deno.test("each token can do what its role and scope say, on every node", async 
       await assert.rejects(messages(ci.workloads.streamLogs({ id })), missing);
       await assert.rejects(messages(ci.logs.read({ names: ["shop-web", id] })), missing);
       await assert.rejects(ci.logs.search({ names: ["shop-web", id], text: "a" }), missing);
+      await assert.rejects(ci.logs.listRequests({ name: id }), missing);
       await assert.rejects(messages(ci.workloads.exec(execOf(id))), missing);
       await assert.rejects(ci.workloads.execSync({ id, args: ["true"] }), missing);
       for (const init of [{}, { method: "PUT", body: "" }]) {
@@ -397,7 +428,11 @@ Deno.test("each token can do what its role and scope say, on every node", async 
       ]
     ) {
       await assert.rejects(messages(other.logs.read({ names: [name] })), { code: 5 });
+      await assert.rejects(other.logs.listRequests({ name }), { code: 5 });
     }
+    proxies.n1.requestLog.push(requestEntry({ service: `${application}/web`, id: "own" }));
+    const { requests } = await ci.logs.listRequests({ name: application });
+    assert.deepEqual(requests.map(({ id, node }) => `${id} ${node}`), ["own n1"]);
     await messages(ci.apps.remove({ application }));
   });
 

@@ -6,6 +6,9 @@ import { MAX_CONTAINER_DNS_CONNECTIONS, MAX_CONTAINER_QUERIES } from "../../agen
 import { MAX_QUERY_RATE } from "../../agent/proxy/dns/query_pacer.ts";
 import { DEFAULT_LIMITS } from "../../agent/proxy/limits.ts";
 import { MAX_UDP_CLIENTS } from "../../agent/proxy/relay/udp_ports.ts";
+import { MAX_KEPT_REQUESTS } from "../../agent/proxy/telemetry/request_log.ts";
+import { MAX_ENTRY_CHARS } from "../../agent/proxy/telemetry/request_tally.ts";
+import { MAX_LISTED_REQUESTS, MAX_NODE_REQUESTS } from "../../agent/operations/logs/requests.ts";
 import { MAX_LOG_NAMES } from "../../agent/operations/logs/selection.ts";
 import { MAX_SEARCH_LENGTH } from "../../runtime/lib/wording/log_text.ts";
 import { MAX_OPENED_ADDRESSES } from "../../runtime/network/egress/opened_addresses.ts";
@@ -44,4 +47,8 @@ export const LOG_LIMITS: Limit[] = [
   { what: "names whose logs are read together", value: MAX_LOG_NAMES },
   { what: "characters of a search", value: MAX_SEARCH_LENGTH },
   { what: "characters of a line in the dashboard", value: MAX_LINE_LENGTH },
+  { what: "failed requests of an application on a node, and likewise slow ones", value: MAX_KEPT_REQUESTS },
+  { what: "failed and slow requests of all applications on a node", value: MAX_NODE_REQUESTS },
+  { what: "such requests in one listing", value: MAX_LISTED_REQUESTS },
+  { what: "characters of such a request's path, host or id", value: MAX_ENTRY_CHARS },
 ];

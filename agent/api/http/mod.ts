@@ -20,7 +20,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterCalls } from "../../calls/cluster_calls.ts";
 import type { SingleFiles } from "../../calls/single_files.ts";
 import { SPAWN_FIELDS } from "../../calls/spawn_scope.ts";
-import type { AccessRule } from "../../rpc/access.ts";
+import { type AccessRule, READ_LOGS } from "../../rpc/access.ts";
 import type { Audit } from "../../rpc/audit_entry.ts";
 import type { MetricsPart } from "../../rpc/metrics.ts";
 import { hasRole } from "../../rpc/principal.ts";
@@ -137,7 +137,7 @@ const ROUTES: Readonly<Record<string, Route<HttpAppOptions>>> = {
     summary: "Read the log of a workload",
     group: "Logs",
     methods: ["GET", "POST"],
-    access: { role: "operate", scope: "request" },
+    access: READ_LOGS,
     query: [ID, TAIL],
     response: "string",
     async handle(c, { api }) {

@@ -66,6 +66,8 @@ export interface NewToken extends Rights, RuleChange {
   scope: string;
   /** Whether the scope may overlap that of another token without being equal to it. */
   allowsOverlap?: boolean;
+  /** Whether a token with the role `read` may also read logs. */
+  readsLogs?: boolean;
   /** Lifetime of the token, in milliseconds; 0 if it never expires. */
   ttlMs: number;
   createdBy: string;
@@ -100,13 +102,14 @@ export class ApiTokens {
     const known = this.#read(tokenName);
     if (known?.token === undefined || storedHash(known).length !== HASH_BYTES) return undefined;
     const hash = storedHash(known);
-    const { name, role, scope, domains, ports, images, managesData } = known.token;
+    const { name, role, scope, domains, ports, images, managesData, readsLogs } = known.token;
     // Require the name inside the token's record to match the record's key. Otherwise a malicious agent could
     // make its own token impersonate another one, such as the administrator's token that stays valid when
     // that agent's node is revoked.
     if (name !== tokenName || RESERVED.includes(name)) return undefined;
     if (isExpired(known.token, this.#nowMs()) || !isRole(role)) return undefined;
-    if (scope === "") return { principal: { name, role }, hash };
+    const logs = readsLogs ? { readsLogs } : {};
+    if (scope === "") return { principal: { name, role, ...logs }, hash };
     const isSuspended = scope.split(",").every((pattern) =>
       scopesOf(this.#records, pattern, this.#nowMs()).some(({ isSuspended }) => isSuspended)
     );
@@ -117,7 +120,10 @@ export class ApiTokens {
       grants: { domains, ports, images },
       ...(managesData && { managesData }),
     };
-    return { principal: isSuspended ? { ...principal, role: "read", isSuspended } : principal, hash };
+    return {
+      principal: isSuspended ? { ...principal, role: "read", isSuspended } : { ...principal, ...logs },
+      hash,
+    };
   }
 
   /** Calls `changed` whenever a token or a scope's record changes. Returns a function that removes the listener. */
@@ -143,7 +149,7 @@ export class ApiTokens {
    * the same name.
    */
   async create(options: NewToken): Promise<string> {
-    const { name, role, scope, ttlMs, createdBy, pin } = options;
+    const { name, role, scope, readsLogs, ttlMs, createdBy, pin } = options;
     const action = `create token "${name.slice(0, 64)}"`;
     validated(action, () => checkNewToken(options));
     const rights = validated(action, () => parseRights(options));
@@ -174,6 +180,7 @@ export class ApiTokens {
       role,
       scope,
       ...rights,
+      readsLogs,
       limits: this.#copiedLimits(scope),
       createdBy,
       createdAtMs: BigInt(nowMs),

@@ -67,7 +67,7 @@ export function openTokens(
       methods: tokenService({ ...options, tokens, key }),
       access: {
         create: {
-          ...changes("admin", "name", "role", "scope", "allowsOverlap", ...RIGHTS),
+          ...changes("admin", "name", "role", "scope", "allowsOverlap", "readsLogs", ...RIGHTS),
           isOverridable: true,
           stores: "create the token",
         },

@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { UpdateTokenRequestSchema } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { MAX_API_TOKENS } from "../../cluster/secrets/token_records.ts";
 import { MAX_GRANTS } from "../scope.ts";
@@ -31,6 +33,19 @@ Deno.test("a token is valid until it expires, and then its name is free", async 
   await tokens.remove("ann");
   assert.equal(tokens.principalOf(next), undefined);
   await assert.rejects(tokens.remove("ann"), { code: "not-found" });
+});
+
+Deno.test("a token with --logs is stored with the role read, and reads no logs while its scope is suspended", async () => {
+  await using records = await memoryStore();
+  const tokens = new ApiTokens(records, () => 0);
+  const text = await tokens.create({ ...ANN, role: "read", readsLogs: true });
+  assert.equal(tokens.find("ann")!.role, "read", "a node of 0.6.0 reads only the role");
+  const update = (fields: object) =>
+    tokens.update(create(UpdateTokenRequestSchema, { name: "ann", ...fields }));
+  await update({ domains: { values: ["a.example"] } });
+  assert.equal(tokens.principalOf(text)!.readsLogs, true);
+  await update({ isSuspended: true });
+  assert.equal(tokens.principalOf(text)!.readsLogs, undefined);
 });
 
 Deno.test("rule 8: the number of tokens is limited, but an expired one can be replaced", async () => {

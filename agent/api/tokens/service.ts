@@ -51,7 +51,7 @@ export function tokenService(
         const isNewScope = scope !== "" && tokens.rulesOf(scope) === undefined;
         return { token: await tokens.create(given), rules: tokens.rulesOf(scope), isNewScope };
       });
-      return { ...created, unconfirmedNodes };
+      return { ...created, unconfirmedNodes, readsLogs: request.readsLogs };
     },
     async update(request) {
       const name = request.name || request.scope;

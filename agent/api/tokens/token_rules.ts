@@ -18,7 +18,10 @@ export interface Rights extends Partial<Grants> {
 }
 
 export function checkNewToken(
-  { name, role, scope, ttlMs }: Pick<ApiToken, "name" | "role" | "scope"> & { ttlMs: number },
+  { name, role, scope, ttlMs, readsLogs }: Pick<ApiToken, "name" | "role" | "scope"> & {
+    ttlMs: number;
+    readsLogs?: boolean;
+  },
 ): void {
   if (!TOKEN_NAME.test(name)) {
     throw new Error("a name has 1 to 64 letters, digits and . _ @ -, and starts with a letter or digit");
@@ -30,6 +33,9 @@ export function checkNewToken(
     throw new Error(`"${scope.slice(0, 64)}" is not a valid scope; ${remedy}`);
   }
   if (scope !== "" && role === "admin") throw new Error("an admin cannot be limited to workloads");
+  if (readsLogs && role !== "read") {
+    throw new Error(`--logs (reads_logs) is for the role read; the role ${role} can read logs without it`);
+  }
   if (ttlMs > MAX_TOKEN_TTL_MS) {
     throw new Error(`it must expire within ${MAX_TOKEN_TTL_MS / 86_400_000} days`);
   }

@@ -17,6 +17,8 @@ export const SCOPE_RULES_LEVEL = 3;
 export const POOLS_LEVEL = 3;
 /** The feature level from which a node restores a volume from the backups of other volumes. */
 export const COPIED_DATA_LEVEL = 3;
+/** The feature level from which a node logs failed and slow requests. */
+export const REQUEST_LOG_LEVEL = 3;
 
 /** Returns the feature level that a node announces in its tags; 0 for release 0.4.0. */
 export function featureLevelOf(tags: Readonly<Record<string, string>>): number {

@@ -3,10 +3,12 @@
  * containers. Log lines stay on the node that wrote them. A call resolves the requested names (selection.ts),
  * lists the logs on the nodes that have any (log_tag.ts, survey.ts), merges the lines by time (history.ts),
  * and then follows the running containers (follow.ts). A search instead asks each node to scan its own logs (search.ts, scan.ts).
+ * requests.ts has the log of failed and slow requests.
  */
 
 import type { HandlerContext } from "@connectrpc/connect";
 import {
+  ListRequestsRequestSchema,
   LogResumptionSchema,
   LogService,
   NodeLogService,
@@ -14,9 +16,11 @@ import {
   ReadLogsRequestSchema,
   SearchLogsRequestSchema,
 } from "../../../proto/gen/hypercore/v1/log_pb.ts";
+import { onFailure } from "../../../runtime/lib/log.ts";
+import { repeat } from "../../../runtime/lib/repeat.ts";
 import type { Calls } from "../../calls/mod.ts";
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
-import { clientApi, peerApi } from "../../rpc/access.ts";
+import { clientApi, peerApi, READ_LOGS } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { scopeOf } from "../../rpc/principal.ts";
 import { all, rules } from "../../rpc/scope.ts";
@@ -26,6 +30,7 @@ import { removeLogsWithApplications } from "./cleanup.ts";
 import { followLogs } from "./follow.ts";
 import { History } from "./history.ts";
 import { NodeReader } from "./node_reader.ts";
+import { listRequests, NodeRequests, TAKE_REQUESTS_MS } from "./requests.ts";
 import { LogScanner } from "./scan.ts";
 import { searchLogs } from "./search.ts";
 import { checkNames, Selection } from "./selection.ts";
@@ -35,7 +40,8 @@ import type { LogEvent, LogsOptions } from "./types.ts";
 /** Opens the logs, and returns what {@linkcode readLogs} needs. */
 export function openLogs(
   { nodeId, stack, log }: NodeContext,
-  { engine, cluster, workloads, desired, calls }: {
+  { engine, proxy, cluster, workloads, desired, calls }: {
+    proxy: LogsOptions["proxy"];
     engine: LogsOptions["engine"];
     cluster: ClusterSubsystem;
     workloads: WorkloadsSubsystem;
@@ -50,6 +56,7 @@ export function openLogs(
     enrolled: cluster.members.enrolled,
     network: cluster.network,
     engine,
+    proxy,
     manager: workloads.manager,
     apps: desired.apps,
     schedules: desired.schedules,
@@ -57,15 +64,23 @@ export function openLogs(
     local: calls.localWorkloads,
     log,
   };
-  stack.add(serveLogs(options));
+  stack.add(serveLogs(options, cluster.signal));
   return options;
 }
 
-/** Opens the API services for logs, and starts deleting the logs of applications that are removed. */
-export function serveLogs(options: LogsOptions): Feature {
+/**
+ * Opens the API services for logs, and starts deleting the logs of applications that are removed. Once
+ * started, collects the proxy's failed and slow requests until `signal` aborts.
+ */
+export function serveLogs(options: LogsOptions, signal?: AbortSignal): Feature {
   const scanner = new LogScanner(options.engine);
+  const own = new NodeRequests(options);
   return {
     ...removeLogsWithApplications(options),
+    start() {
+      const onError = onFailure(options.log).warn("cannot collect the failed and slow requests");
+      repeat(() => own.update(), { pauseMs: TAKE_REQUESTS_MS, onError, signal });
+    },
     clientApis: [clientApi(LogService, {
       methods: {
         async *read(request, context) {
@@ -73,17 +88,19 @@ export function serveLogs(options: LogsOptions): Feature {
         },
         search: (request, context) =>
           searchLogs(request, { ...options, scanner, scope: scopeOf(context), signal: context.signal }),
+        listRequests: (request, context) =>
+          listRequests(request, { ...options, own, scope: scopeOf(context), signal: context.signal }),
       },
-      // Reading logs requires the role "operate", because logs can contain secrets.
       access: {
-        read: {
-          role: "operate",
-          scope: "request",
-          instead: "POST /cluster.services.api.ClusterService/Logs",
-        },
-        search: { role: "operate", scope: "request" },
+        read: { ...READ_LOGS, instead: "POST /cluster.services.api.ClusterService/Logs" },
+        search: READ_LOGS,
+        listRequests: READ_LOGS,
       },
       fields: [
+        rules(ListRequestsRequestSchema, {
+          name: ({ name }, scope) => checkNames([name], { scope, apps: options.apps }),
+          ...all("free", "tail sinceMs untilMs"),
+        }),
         rules(ReadLogsRequestSchema, {
           names: ({ names }, scope) => checkNames(names, { scope, apps: options.apps }),
           resume: "nested",
@@ -100,6 +117,7 @@ export function serveLogs(options: LogsOptions): Feature {
       methods: {
         list: (request) => ({ logs: listLocalLogs(request, options.engine) }),
         scan: (request, { signal }) => scanner.scan(request, signal),
+        listRequests: async ({ owners }) => ({ requests: await own.list(owners) }),
       },
     })],
   };

@@ -11,7 +11,7 @@ import type { ListedLog, LogsOptions, Missing } from "./types.ts";
 /** Timeout for fetching the list of a node's logs, in milliseconds. */
 export const LIST_LOGS_MS = 5_000;
 /** Maximum number of nodes that one call asks for their log lists concurrently. */
-const CONCURRENT_LISTS = 32;
+export const CONCURRENT_LISTS = 32;
 
 /** Reasons why a node's logs are missing, as sent in `MissingLogs`. */
 export const NODE_IS_DOWN = "the node is down";
@@ -78,7 +78,7 @@ export function failureReason(error: unknown): string {
  * Returns the nodes that gossip knows. Also returns, marked as failed, the enrolled members and `others` that
  * gossip does not know because they have been down since this agent started.
  */
-function allNodes(others: readonly string[], { core, enrolled }: Options): Node[] {
+export function allNodes(others: readonly string[], { core, enrolled }: Options): Node[] {
   const nodes = new Map<string, Node>(core.nodes().map((node) => [node.id, node]));
   const named = others.map((id) => ({ id, name: core.nodeName(id) ?? id }));
   const absent = { life: "failed", kind: "hypercore", header: undefined } as const;

@@ -9,12 +9,16 @@ import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import type { ScheduleNames } from "../../cluster/state/scheduled_runs.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { AppStore } from "../../apps/store/app_store.ts";
+import type { Proxy } from "../../proxy/mod.ts";
 import type { LogSearch } from "../../calls/log_search.ts";
 import type { LocalWorkloads } from "../../calls/workload_service.ts";
 
 export interface LogsOptions {
   nodeId: string;
-  core: Pick<ClusterCore, "nodes" | "nodeName" | "lifeOf" | "replicas" | "find" | "list" | "isStopped">;
+  core: Pick<
+    ClusterCore,
+    "nodes" | "nodeName" | "lifeOf" | "replicas" | "find" | "list" | "isStopped" | "reads"
+  >;
   /** Reports the changes of `core`, `apps` and `schedules`. */
   changes: Pick<Changes, "listen">;
   enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;
@@ -23,6 +27,7 @@ export interface LogsOptions {
   manager: Pick<WorkloadManager, "watch">;
   apps: Pick<AppStore, "names" | "record" | "revisions" | "rollout" | "releases" | "idsOf" | "watch">;
   schedules: ScheduleNames;
+  proxy: Pick<Proxy, "takeRequestLog">;
   search: Pick<LogSearch, "locate">;
   local: Pick<LocalWorkloads, "streamLogs">;
   log: Log;

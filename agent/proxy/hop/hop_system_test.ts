@@ -27,8 +27,8 @@ Deno.test("a request through another node reaches the workload unchanged", async
     "GET /p HTTP/1.1\r\nHost: app.test:81\r\nX-A: 1\r\nTE: trailers\r\nConnection: close, X-Hop\r\nX-Hop: 1\r\n\r\n",
   );
   assert.equal(
-    answer.slice(answer.indexOf("\r\n\r\n") + 4),
-    "GET /p HTTP/1.1\r\nHost: app.test:81\r\nX-A: 1\r\nX-Real-IP: 127.0.0.1\r\nX-Forwarded-For: 127.0.0.1\r\n" +
+    answer.slice(answer.indexOf("\r\n\r\n") + 4).replace(/(?<=X-Request-Id: )[0-9a-f-]{36}/i, "ID"),
+    "GET /p HTTP/1.1\r\nHost: app.test:81\r\nX-A: 1\r\nX-Request-Id: ID\r\nX-Real-IP: 127.0.0.1\r\nX-Forwarded-For: 127.0.0.1\r\n" +
       `X-Forwarded-Host: app.test:81\r\nX-Forwarded-Port: ${nodes.port}\r\nX-Forwarded-Proto: http\r\n` +
       'Forwarded: for=127.0.0.1;host="app.test:81";proto=http\r\nTE: trailers\r\nConnection: TE\r\n\r\n',
   );

@@ -13,8 +13,8 @@ import { encodeResponse, ownResponse } from "../own_responses.ts";
 import { mayWait, Wait } from "../routing/waiting.ts";
 import type { Admission } from "../rules/admission.ts";
 import { workloadOf } from "../routing/route_table.ts";
-import { loggedRequest } from "../telemetry/access_log.ts";
-import { RequestTally } from "../telemetry/request_tally.ts";
+import { givenRequestId, loggedRequest, REQUEST_ID } from "../telemetry/access_log.ts";
+import { CAUSES, RequestTally } from "../telemetry/request_tally.ts";
 import { Exchange } from "../upstream/exchange.ts";
 import { CR, joinBytes, latin1, putBytes, splice } from "./bytes.ts";
 import { moveContent } from "./content.ts";
@@ -63,6 +63,8 @@ export class Http1Connection implements Connection, Watched {
   /** Whether the complete request body is sent to the upstream together with the head. */
   #isWhole = false;
   #accept = "";
+  /** The id to add to the request; absent if it has one. */
+  #newId?: string;
   #closed = false;
   /**
    * Whether a write of the request body to the upstream is pending. That write may still read from the client
@@ -103,6 +105,9 @@ export class Http1Connection implements Connection, Watched {
         try {
           goesOn = await this.#forwardOne();
         } catch (error) {
+          if (this.#requestEnd !== CONSUMED) {
+            this.#tally.request ??= loggedRequest(this.#request, this.source.buffer);
+          }
           goesOn = await this.#repeat(error).catch((last) => this.#fail(last));
         } finally {
           this.#count();
@@ -167,7 +172,10 @@ export class Http1Connection implements Connection, Watched {
       // Close the connection to the workload to make that write fail.
       this.#exchange.drop();
       this.#linger();
-    } else this.close();
+    } else {
+      if (this.#phase === "body" && this.#tally.status !== 101) this.#tally.broke(CAUSES.stalled);
+      this.close();
+    }
   }
 
   #begin(): void {
@@ -244,6 +252,9 @@ export class Http1Connection implements Connection, Watched {
     const headBytes = headEnd - source.start;
     if (!kept) {
       if (accessLog !== undefined) this.#tally.request = loggedRequest(request, source.buffer);
+      const givenId = this.#client.hop ? "" : givenRequestId(request, source.buffer);
+      this.#newId = givenId === undefined ? crypto.randomUUID() : undefined;
+      this.#tally.id = givenId ?? this.#newId!;
       counters.bytesIn += headBytes;
       this.#requestEnd = headEnd;
     }
@@ -264,7 +275,13 @@ export class Http1Connection implements Connection, Watched {
     const hasBody = request.hasBody && !isWhole;
     const upgrade = request.upgrade && !hasBody && request.minor === 1;
     const forwarding = this.#router.forwarding(route.upstream, route);
-    const headLength = rewriteRequest(out, source.buffer, request, { forwarding, upgrade, target });
+    const requestId = admission?.requestEdits?.removes(REQUEST_ID) ? undefined : this.#newId;
+    const headLength = rewriteRequest(out, source.buffer, request, {
+      forwarding,
+      upgrade,
+      target,
+      requestId,
+    });
     const bodyBytes = isWhole ? request.contentLength : 0;
     const length = headLength + bodyBytes;
     if (isWhole) putBytes(out, headLength, source.buffer, headEnd, headEnd + bodyBytes);
@@ -297,10 +314,15 @@ export class Http1Connection implements Connection, Watched {
     if (!hasBody) this.#watch();
     try {
       const responseEnd = await exchange.respond();
+      this.#tally.respondedMs = this.#context.now();
+      if (this.#response.status >= 500 || this.#tally.isSlow) {
+        this.#describe(out.subarray(length, length + headBytes));
+      }
       this.#wait?.end();
       if (this.#closed) return false;
       return await this.#forwardResponse(exchange, responseEnd);
     } catch (error) {
+      this.#describe(out.subarray(length, length + headBytes));
       if (this.#tally.status === 0) this.#accept = acceptField(out, headLength);
       if (mayWait(error) && !kept) {
         const buffer = joinBytes([
@@ -315,6 +337,14 @@ export class Http1Connection implements Connection, Watched {
       // Return the buffer to the pool only if no write of the request's headers can still be using it.
       if (exchange.isHeadFree) buffers.give(pooled);
     }
+  }
+
+  /** Extracts what the logs need from a copy of the request's head. Fast, successful requests skip this work. */
+  #describe(saved: Uint8Array): void {
+    if (this.#tally.request !== undefined || this.#client.hop) return;
+    const head = new RequestHead();
+    head.parse(saved, 0, saved.length, this.#context.limits);
+    this.#tally.request = loggedRequest(head, saved);
   }
 
   /**
@@ -470,6 +500,8 @@ export class Http1Connection implements Connection, Watched {
         exchange.finish();
       }
     } catch (error) {
+      const isClientGone = sink.failed || this.#closed || this.source.ended;
+      if (exchange.connection && !isClientGone) this.#tally.broke(CAUSES.broken);
       if (!(error instanceof HttpError) || sink.started) throw error;
       this.#tally.status = 0; // Clear the recorded response status. Nothing was sent to the client yet, so the error thrown below becomes the response.
       throw malformed(error);
@@ -526,8 +558,9 @@ export class Http1Connection implements Connection, Watched {
     const next = isParsed ? this.#nextRequest() : CONSUMED;
     const goesOn = next !== CONSUMED && !request.close && request.minor === 1 && !this.#isLast;
     if (goesOn) this.source.start = next;
-    this.#tally.status = status;
-    this.#tally.service ??= failure.workload;
+    this.#tally.answered(failure);
+    // Many servers react to a client that has left by closing the connection, which is not their fault.
+    if (status === 502 && this.#exchange?.isAbandoned) this.#tally.cause = CAUSES.left;
     this.#phase = goesOn ? "body" : "linger";
     this.deadlineMs = Infinity; // Suspend the connection's timeout while the error page is rendered, because that delay is not the client's fault.
     const response = await ownResponse(failure, this.#accept);
@@ -553,7 +586,7 @@ export class Http1Connection implements Connection, Watched {
 
   #count(): void {
     if (this.#tally.request) this.#tally.request.clientAddress = this.#router.clientAddress;
-    this.#tally.count(this.#exchange?.route.id);
+    this.#tally.count(this.#exchange);
   }
 
   /** Lingering close: half-closes and discards further input, because a close with unread input would reset the connection. */

@@ -101,8 +101,8 @@ Deno.test("forwarding fields are replaced, hop-by-hop fields dropped, all others
   );
   const body = seen.slice(seen.indexOf("\r\n\r\n") + 4);
   assert.equal(
-    body,
-    "GET /p HTTP/1.1\r\nHost: app.test:81\r\nAccept-Encoding: gzip\r\ncOOkie: a\r\ncOOkie: b\r\nX-Real-IP: 127.0.0.1\r\nX-Forwarded-For: 127.0.0.1\r\n" +
+    body.replace(/(?<=X-Request-Id: )[0-9a-f-]{36}/i, "ID"),
+    "GET /p HTTP/1.1\r\nHost: app.test:81\r\nAccept-Encoding: gzip\r\ncOOkie: a\r\ncOOkie: b\r\nX-Request-Id: ID\r\nX-Real-IP: 127.0.0.1\r\nX-Forwarded-For: 127.0.0.1\r\n" +
       `X-Forwarded-Host: app.test:81\r\nX-Forwarded-Port: ${proxied.port}\r\nX-Forwarded-Proto: http\r\n` +
       'Forwarded: for=127.0.0.1;host="app.test:81";proto=http\r\nTE: trailers\r\nConnection: TE\r\n\r\n',
   );

@@ -41,13 +41,14 @@ export function forwardingFields(origin: Origin, host: string): string {
 
 /**
  * Writes the request head for the upstream into `out`, which must be large enough. Returns the number of
- * bytes written. `options.target`, if set, replaces the request target.
+ * bytes written. `options.target`, if set, replaces the request target. `options.requestId` is added
+ * as `X-Request-Id`.
  */
 export function rewriteRequest(
   out: Uint8Array,
   buffer: Uint8Array,
   head: RequestHead,
-  options: { forwarding: Uint8Array; upgrade: boolean; target?: string },
+  options: { forwarding: Uint8Array; upgrade: boolean; target?: string; requestId?: string },
 ): number {
   let at = putBytes(out, 0, buffer, head.methodStart, head.methodEnd);
   out[at++] = 32;
@@ -77,6 +78,9 @@ export function rewriteRequest(
     runEnd = lineEnd(buffer, head.valueEnd(i));
   }
   at = putBytes(out, at, buffer, runStart, runEnd);
+  if (options.requestId !== undefined) {
+    at = putText(out, putText(out, putText(out, at, "X-Request-Id: "), options.requestId), "\r\n");
+  }
   head.forwardingAt = at;
   out.set(options.forwarding, at);
   at += options.forwarding.length;

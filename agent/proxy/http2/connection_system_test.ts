@@ -28,8 +28,8 @@ Deno.test("200 concurrent HTTP/2 requests on one connection reach an HTTP/1.1 wo
     for (const [n, { headers, body }] of answers.entries()) {
       assert.equal(headers[":status"], 200);
       assert.equal(
-        body,
-        `GET /${n}?q=%2f/../x HTTP/1.1\r\nHost: app.test\r\ncookie: a=1; b=2\r\nx-a: b\r\n` +
+        body.replace(/(?<=X-Request-Id: )[0-9a-f-]{36}/i, "ID"),
+        `GET /${n}?q=%2f/../x HTTP/1.1\r\nHost: app.test\r\ncookie: a=1; b=2\r\nx-a: b\r\nx-request-id: ID\r\n` +
           `X-Real-IP: 127.0.0.1\r\nX-Forwarded-For: 127.0.0.1\r\nX-Forwarded-Host: app.test\r\nX-Forwarded-Port: ${proxied.port}\r\n` +
           `X-Forwarded-Proto: http\r\nForwarded: for=127.0.0.1;host="app.test";proto=http\r\n\r\n`,
       );

@@ -153,8 +153,7 @@ export class Http2Front implements Connection, Watched {
       client,
       upstream: connection,
       router,
-      workload: route.id,
-      service: workloadOf(first),
+      route,
     });
   }
 

@@ -1,4 +1,4 @@
-import type { LoggedRequest } from "../telemetry/access_log.ts";
+import { type LoggedRequest, REQUEST_ID } from "../telemetry/access_log.ts";
 import { type Authority, parseAuthority } from "../routing/authority.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import { latin1, latin1Bytes, TARGET, TOKEN } from "../http1/bytes.ts";
@@ -56,12 +56,13 @@ export interface RoutedRequest {
 }
 
 /**
- * Validates and routes an HTTP/2 request. Returns a promise if the host name has rules. Throws {@linkcode
+ * Validates and routes an HTTP/2 request. Adds `newId` as its request id. Returns a promise if the host name has rules. Throws {@linkcode
  * HttpError} with status 400, 404, 413, 414, 421, 431, 501 or 503, and the errors of {@linkcode admit}.
  */
 export function routeRequest(
   request: Request,
   { context, client }: { context: WorkerContext; client: ClientInfo },
+  newId?: string,
 ): RoutedRequest | Promise<RoutedRequest> {
   const { limits, routes } = context;
   const { method, headers } = request;
@@ -70,7 +71,7 @@ export function routeRequest(
   if (method.length + path.length > limits.maxRequestLineBytes) {
     throw new HttpError(414, `the request line is longer than ${limits.maxRequestLineBytes} bytes`);
   }
-  const fields = fieldLines(headers, limits.maxHeaders);
+  const fields = fieldLines(headers, limits.maxHeaders) + (newId ? `${REQUEST_ID}: ${newId}\r\n` : "");
   const authority = parseAuthority(host);
   const hostField = headers.get("host");
   if (hostField !== null && hostField.toLowerCase() !== host.toLowerCase()) {

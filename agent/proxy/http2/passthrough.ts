@@ -7,6 +7,9 @@ import { LARGE_BUFFER_BYTES, SMALL_BUFFER_BYTES } from "../io/buffers.ts";
 import type { NetConn, WriteHalf } from "../io/conn.ts";
 import type { Watched } from "../io/deadlines.ts";
 import type { Source } from "../io/source.ts";
+import type { ChosenRoute } from "../routing/replica_set.ts";
+import { workloadOf } from "../routing/route_table.ts";
+import { CAUSES, RequestTally } from "../telemetry/request_tally.ts";
 import type { UpstreamConnection } from "../upstream/pool.ts";
 import { type Frame, HEADER_BYTES, Http2Error, PREFACE, readFrame } from "./frames.ts";
 import { PassthroughCore, type PassthroughStream, type RequestRouter } from "./passthrough_core.ts";
@@ -30,10 +33,7 @@ export interface Http2PassthroughOptions {
   /** Connection to the workload; not shared with other clients. */
   upstream: UpstreamConnection;
   router: RequestRouter;
-  /** Id of the workload. */
-  workload: string;
-  /** Id of the workload's service, or of the workload if it was not reached through a service. */
-  service: string;
+  route: ChosenRoute;
 }
 
 /** An HTTP/2 client connection that is passed through to a workload that speaks HTTP/2 itself. */
@@ -80,13 +80,17 @@ export class Http2Passthrough implements Connection, Watched {
     }
   }
 
-  #count({ status, startedMs, fields, bytes }: PassthroughStream): void {
-    const { context, client, workload, service } = this.options;
-    const { accessLog, counters, now } = context;
-    const durationMs = now() - startedMs;
-    counters.observe(status, durationMs, workload);
-    counters.services.observe(service, status, durationMs);
-    accessLog?.add(loggedFields(fields, { context, client }), { hostPort: client.hostPort, status, bytes });
+  #count({ id, status, startedMs, respondedMs, fields, bytes, refusal, isCut }: PassthroughStream): void {
+    const { context, client, route } = this.options;
+    const tally = new RequestTally(context, client);
+    Object.assign(tally, { id, status, startedMs, respondedMs, bytes });
+    if (refusal) tally.answered(refusal);
+    if (isCut) tally.broke(CAUSES.broken);
+    // A refused request can be for another application, whose log must not name this connection's workload.
+    const isForOther = tally.service !== undefined;
+    tally.service ??= workloadOf(route);
+    if (tally.isLogged) tally.request = loggedFields(fields, { context, client });
+    tally.count(isForOther ? undefined : { route, sentMs: startedMs });
   }
 
   /**

@@ -1,6 +1,7 @@
 import { uint32At } from "../../../runtime/lib/elements.ts";
 import { joinBytes } from "../http1/bytes.ts";
 import { HttpError } from "../http_error.ts";
+import { REQUEST_ID } from "../telemetry/access_log.ts";
 import {
   encodeHeaders,
   encodeNumbers,
@@ -33,13 +34,21 @@ export interface PassthroughCoreOptions {
   router: RequestRouter;
   /** Monotonic clock, milliseconds. */
   now: () => number;
-  /** Called at the end of each request that has received a response. */
+  /** Called at the end of each request. Its status is 0 if it was reset before a response. */
   onResponse: (stream: PassthroughStream) => void;
 }
 
 /** An HTTP/2 request that the proxy passes through to a workload, and the state of its response. */
 export interface PassthroughStream {
   readonly startedMs: number;
+  /** When the head of the workload's response arrived. */
+  respondedMs?: number;
+  /** Value of the `X-Request-Id` field that the workload gets. */
+  readonly id: string;
+  /** The response that the proxy has sent in place of the workload. */
+  refusal?: HttpError;
+  /** Whether the connection to the workload was lost during the response. */
+  isCut?: boolean;
   /** Head of the request. */
   readonly fields: readonly HeaderField[];
   /** Length of the response body received so far, bytes. */
@@ -102,7 +111,8 @@ export class PassthroughCore {
       if (stream.status < 200) this.#refuse(id, stream, error);
       else {
         this.#cut(id, stream);
-        this.#observe(stream);
+        stream.isCut = !stream.isResponseDone;
+        this.options.onResponse(stream);
       }
     }
     this.#streams.clear();
@@ -188,7 +198,9 @@ export class PassthroughCore {
     if (id <= this.#lastStream || this.#isGoingAway || id > this.#mostStream) return NOTHING;
     const { router, limits, now } = this.options;
     const contentType = fields?.find(([name]) => name === "content-type")?.[1] ?? "";
+    const givenId = fields?.find(([name]) => name === REQUEST_ID)?.[1];
     const stream = {
+      id: givenId ?? crypto.randomUUID(),
       startedMs: now(),
       fields: fields ?? [],
       bytes: 0,
@@ -210,6 +222,7 @@ export class PassthroughCore {
         return NOTHING;
       }
       this.#streams.set(id, stream);
+      if (givenId === undefined) routed.push([REQUEST_ID, stream.id]);
       return encodeHeaders(id, encodeFields(routed), isEnd);
     } catch (error) {
       if (!(error instanceof HttpError)) throw error;
@@ -227,6 +240,7 @@ export class PassthroughCore {
       throw new Http2Error(ErrorCode.EnhanceYourCalm, "the workload's response headers are too long");
     }
     if (stream.status < 200) stream.status = Number(fields.find(([name]) => name === ":status")?.[1] ?? 0);
+    stream.respondedMs ??= this.options.now();
     if (isEnd) this.#responseDone(id, stream);
     return encodeHeaders(id, encodeFields(fields), isEnd);
   }
@@ -242,7 +256,8 @@ export class PassthroughCore {
     this.#replies.push(encodeHeaders(id, encodeFields(head), true));
     if (!stream.isRequestDone) this.#replies.push(encodeNumbers(FrameType.Reset, id, ErrorCode.None));
     stream.status = error.status;
-    this.#observe(stream);
+    stream.refusal = error;
+    this.options.onResponse(stream);
   }
 
   /**
@@ -288,11 +303,7 @@ export class PassthroughCore {
 
   #end(id: number, stream: PassthroughStream): void {
     this.#streams.delete(id);
-    this.#observe(stream);
-  }
-
-  #observe(stream: PassthroughStream): void {
-    if (stream.status !== 0) this.options.onResponse(stream);
+    this.options.onResponse(stream);
   }
 }
 

@@ -74,7 +74,9 @@ const only = (bytes: Uint8Array) => frames(bytes)[0];
 Deno.test("a relayed stream ends after request and response, and its data passes unchanged", () => {
   const { core, statuses } = relay();
   const sent = core.fromClient(head(1)[0])!;
-  assert.deepEqual(describe(sent), [[FrameType.Headers, 1, "POST", "app", "::1"]]);
+  const requestId = describe(sent)[0].at(-1);
+  assert.match(String(requestId), /^[0-9a-f-]{36}$/);
+  assert.deepEqual(describe(sent), [[FrameType.Headers, 1, "POST", "app", "::1", requestId]]);
   assert.equal(core.fromClient(data(1, Flag.EndStream)), undefined);
   assert.deepEqual(describe(core.fromWorkload(head(1, [[":status", "200"]])[0])!), [[
     FrameType.Headers,

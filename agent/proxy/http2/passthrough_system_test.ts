@@ -48,7 +48,11 @@ Deno.test("workloads with HTTP/2 and with HTTP/1.1 share a port", async () => {
       "x-a": "b",
     };
     for (let i = 0; i < 2; i++) {
-      assert.deepEqual(Object.fromEntries(JSON.parse((await request(session, headers)).body)), {
+      const { "x-request-id": id, ...received } = Object.fromEntries(
+        JSON.parse((await request(session, headers)).body),
+      );
+      assert.match(id, /^[0-9a-f-]{36}$/);
+      assert.deepEqual(received, {
         "te": "trailers",
         "x-a": "b",
         "x-forwarded-for": "127.0.0.1",
@@ -110,6 +114,11 @@ Deno.test("a failed gRPC call gets a status and a reason that clients show", asy
       assert.ok((flags & Flag.EndStream) !== 0, `${host}: clients need the status in the last frame`);
     });
   }
+  const failed = (await proxy.takeRequestLog()).filter(({ kind }) => kind === "failed");
+  assert.deepEqual(failed.slice(-2).map(({ service, status }) => `${service} ${status}`), [
+    "dead 502",
+    "rude 502",
+  ]);
   const answer = await exchangeRaw(port, "GET / HTTP/1.1\r\nHost: rude\r\nConnection: close\r\n\r\n");
   assert.match(answer, /^HTTP\/1.1 502 [^]*does not respond to HTTP\/1.1/);
 });

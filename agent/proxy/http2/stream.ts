@@ -12,7 +12,8 @@ import { ownResponse } from "../own_responses.ts";
 import { newCookie } from "../routing/replica_set.ts";
 import { workloadOf } from "../routing/route_table.ts";
 import { mayWait, Wait } from "../routing/waiting.ts";
-import { RequestTally } from "../telemetry/request_tally.ts";
+import { REQUEST_ID } from "../telemetry/access_log.ts";
+import { CAUSES, RequestTally } from "../telemetry/request_tally.ts";
 import { Exchange } from "../upstream/exchange.ts";
 import { grpcFailure, isGrpc } from "./grpc_status.ts";
 import { loggedHttp2Request, responseHeaders, type RoutedRequest, routeRequest } from "./head.ts";
@@ -62,6 +63,8 @@ export class Http2Stream implements Watched {
   readonly #context: WorkerContext;
   readonly #response = new ResponseHead();
   readonly #tally: RequestTally;
+  /** The id to add to the request; absent if it has one. */
+  readonly #newId?: string;
   #exchange?: Exchange;
   #wait?: Wait;
   #requestBody?: RequestBody;
@@ -77,6 +80,7 @@ export class Http2Stream implements Watched {
     this.#context = options.context;
     this.#tally = new RequestTally(this.#context, options.client);
     this.#tally.start();
+    this.#tally.id = request.headers.get(REQUEST_ID) ?? (this.#newId = crypto.randomUUID());
     if (this.#context.accessLog !== undefined) this.#tally.request = loggedHttp2Request(request, options);
   }
 
@@ -108,6 +112,7 @@ export class Http2Stream implements Watched {
     this.deadlineMs = Infinity;
     if (this.#lingering) return this.#lingering.resolve();
     if (this.#tally.status === 0) return this.#exchange?.timeOut();
+    this.#tally.broke(CAUSES.stalled);
     this.#responseBody?.fail("the stream was idle for too long");
     this.#exchange?.abort();
   }
@@ -140,7 +145,7 @@ export class Http2Stream implements Watched {
     const { request, options: { isCrowded } } = this;
     if (isCrowded) throw new HttpError(503, "the connection has reached its stream limit");
     if (request.body) this.#requestBody ??= new RequestBody(request.body);
-    const found = routeRequest(request, this.options);
+    const found = routeRequest(request, this.options, this.#newId);
     const routed = found instanceof Promise ? await found : found;
     this.#tally.service = workloadOf(routed.route);
     if (routed.route.isHttp2) throw this.options.refuseHttp2();
@@ -174,6 +179,7 @@ export class Http2Stream implements Watched {
       response: this.#response,
     });
     const headEnd = await exchange.respond();
+    this.#tally.respondedMs = this.#context.now();
     this.#throwIfAborted();
     return await this.#forwardResponse(exchange, headEnd, routed);
   }
@@ -250,6 +256,7 @@ export class Http2Stream implements Watched {
       exchange.finish();
       body.end();
     } catch (error) {
+      if (!this.#aborted) this.#tally.broke(CAUSES.broken);
       exchange.abort();
       body.fail(reasonOf(error));
     } finally {
@@ -285,8 +292,7 @@ export class Http2Stream implements Watched {
   /** Returns a response that the proxy itself generates. */
   async #answer(error: HttpError): Promise<Response> {
     const { headers, method } = this.request;
-    this.#tally.status = error.status;
-    this.#tally.service ??= error.workload;
+    this.#tally.answered(error);
     if (isGrpc(headers.get("content-type") ?? "")) {
       this.#end();
       return new Response(null, { status: 200, headers: Object.fromEntries(grpcFailure(error)) });
@@ -362,13 +368,16 @@ export class Http2Stream implements Watched {
   #end(): void {
     if (this.#ended) return;
     this.#ended = true;
-    const workload = this.#exchange?.route.id;
+    const exchange = this.#exchange;
     this.#exchange = undefined;
     this.#responseBody = undefined;
     const { deadlines } = this.#context;
     deadlines.remove(this);
     this.request.signal.removeEventListener("abort", this.#onReset);
-    this.#tally.count(workload);
+    if (this.#tally.service !== undefined && this.#tally.isLogged) {
+      this.#tally.request ??= loggedHttp2Request(this.request, this.options);
+    }
+    this.#tally.count(exchange);
     this.options.onEnd({ isReset: this.#isReset });
   }
 }

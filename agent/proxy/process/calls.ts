@@ -175,6 +175,10 @@ export class ProxyCalls {
     return this.proxy.stats();
   }
 
+  takeRequestLog() {
+    return this.proxy.takeRequestLog();
+  }
+
   takeServiceRequests() {
     return this.proxy.takeServiceRequests();
   }

@@ -12,7 +12,14 @@ import { type KeeperOptions, ProxyKeeper } from "./keeper.ts";
 import type { CrossVersionCall } from "./predecessors.ts";
 import { emptyState, MAX_UNATTENDED_MS, type Setter, type Settings } from "./protocol.ts";
 import type { ProxyProcess } from "./proxy_process.ts";
-import { parseActivity, parseFailures, parseRequests, parseServiceRequests, parseStats } from "./reports.ts";
+import {
+  parseActivity,
+  parseFailures,
+  parseRequestLog,
+  parseRequests,
+  parseServiceRequests,
+  parseStats,
+} from "./reports.ts";
 
 /**
  * How often the agent pings the proxy process, which shows each side that the other is alive, in
@@ -223,6 +230,8 @@ export class ProxyClient implements Proxy {
   readonly requests: Proxy["requests"] = async () => parseRequests(await this.#ask("requests") ?? []);
   readonly takeServiceRequests: Proxy["takeServiceRequests"] = async () =>
     parseServiceRequests(await this.#ask("takeServiceRequests") ?? []);
+  readonly takeRequestLog: Proxy["takeRequestLog"] = async () =>
+    parseRequestLog(await this.#ask("takeRequestLog") ?? []);
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#opening?.catch(() => {}); // Wait for a pending `open`. Its error is ignored here, because the caller of `open` receives it.

@@ -6,6 +6,7 @@
  */
 import type { Log } from "../../../runtime/lib/log.ts";
 import { BUCKETS, sumStats } from "../telemetry/counters.ts";
+import type { RequestEntry } from "../telemetry/request_log.ts";
 import { noRequests, type ServiceRequests } from "../telemetry/service_requests.ts";
 import type { PortFailure, ProxyStats, WorkloadActivity, WorkloadRequests } from "../types.ts";
 import type { AgentCalls } from "./protocol.ts";
@@ -77,6 +78,15 @@ export function parseRequests(value: unknown): WorkloadRequests[] {
 export function parseServiceRequests(value: unknown): ServiceRequests[] {
   const example = { id: "", ...noRequests() };
   return list(value).map((each) => like(example, each));
+}
+
+export function parseRequestLog(value: unknown): RequestEntry[] {
+  const texts = { id: "", method: "", host: "", path: "", cause: "", service: "", workloadId: "" };
+  const example = { ...texts, atMs: 0, status: 0, durationMs: 0, waitedMs: 0, slot: 0 };
+  return list(value).map((each) => ({
+    ...like(example, each),
+    kind: oneOf(["failed", "slow"], record(each).kind),
+  }));
 }
 
 /**

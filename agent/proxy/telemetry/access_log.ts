@@ -1,4 +1,4 @@
-import { latin1 } from "../http1/bytes.ts";
+import { equalsIgnoreCase, latin1 } from "../http1/bytes.ts";
 import type { RequestHead } from "../http1/head.ts";
 
 /** Number of characters at which a batch of access log lines is sent to the main thread immediately. */
@@ -7,6 +7,8 @@ const BATCH_CHARS = 65_536;
 const BATCH_MS = 1_000;
 /** Maximum length of a field, characters; longer fields are truncated. */
 const MAX_FIELD_CHARS = 2_048;
+/** The header field that gives a workload the id under which its request is logged. */
+export const REQUEST_ID = "x-request-id";
 const MONTHS = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 
 export interface AccessLogOptions {
@@ -31,6 +33,12 @@ export interface LoggedResponse {
   status: number;
   /** Bytes sent to the client. Includes the response head for HTTP/1, but only the body for HTTP/2. */
   bytes: number;
+  durationMs: number;
+  waitedMs: number;
+  /** `APPLICATION/SERVICE.N`, or the id of a workload; empty if the request was sent to none. */
+  replica: string;
+  id: string;
+  cause: string;
 }
 
 /** Formats the access log of a worker, and sends it in batches to the main thread, which writes the file. */
@@ -59,17 +67,32 @@ export class AccessLog {
   }
 }
 
-/** Formats a log entry as a line in Apache's `vhost_combined` format, which log analyzers support. */
+/** Formats a log entry as a line in Apache's `vhost_combined` format, which log analyzers support, followed by further fields. */
 export function accessLine(
   { clientAddress, host, method, target, protocol, referer, userAgent }: LoggedRequest,
-  { hostPort, status, bytes }: LoggedResponse,
+  { hostPort, status, bytes, durationMs, waitedMs, replica, id, cause }: LoggedResponse,
   { hasQueries, nowMs }: AccessLogOptions & { nowMs: number },
 ): string {
-  const shown = (text: string) => escape(hasQueries ? text : text.replace(/[?#].*/s, ""));
+  const shown = (text: string) => escape(hasQueries ? text : withoutQuery(text));
   const name = escape(host.replace(/:\d+$/, "")).replaceAll(" ", "") || "-";
   const line = `${escape(method)} ${shown(target)} ${protocol}`;
   return `${name}:${hostPort} ${clientAddress} - - [${formatTime(nowMs)}] "${line}" ${status} ${bytes} ` +
-    `"${shown(referer) || "-"}" "${escape(userAgent) || "-"}"\n`;
+    `"${shown(referer) || "-"}" "${
+      escape(userAgent) || "-"
+    }" duration_ms=${durationMs} waited_ms=${waitedMs} ` +
+    `replica="${replica}" id="${escape(id)}" cause="${escape(cause)}"\n`;
+}
+
+export function withoutQuery(url: string): string {
+  return url.replace(/[?#].*/s, "");
+}
+
+/** Returns the id that the client, or a proxy in front of this one, has given a request. */
+export function givenRequestId(head: RequestHead, buffer: Uint8Array): string | undefined {
+  for (let i = 0; i < head.count; i++) {
+    if (!equalsIgnoreCase(buffer, head.nameStart(i), head.nameEnd(i), REQUEST_ID)) continue;
+    return latin1(buffer, head.valueStart(i), head.valueEnd(i));
+  }
 }
 
 /**
@@ -99,8 +122,12 @@ export function loggedRequest(head: RequestHead, buffer: Uint8Array): LoggedRequ
  * Truncates a field of an access log line, and escapes all characters that could end the field or the line.
  */
 function escape(text: string): string {
-  return text.slice(0, MAX_FIELD_CHARS).replace(/["\\]/g, "\\$&")
-    .replace(/[^\x20-\x7e]/g, (char) => `\\x${char.charCodeAt(0).toString(16).padStart(2, "0")}`);
+  return escapeBytes(text.slice(0, MAX_FIELD_CHARS).replace(/["\\]/g, "\\$&"));
+}
+
+/** Replaces each character that is not printable ASCII by `\xNN`. */
+export function escapeBytes(text: string): string {
+  return text.replace(/[^\x20-\x7e]/g, (char) => `\\x${char.charCodeAt(0).toString(16).padStart(2, "0")}`);
 }
 
 /** Formats a time as in "24/Dec/2026:13:55:36 +0000". */

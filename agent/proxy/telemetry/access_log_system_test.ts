@@ -15,12 +15,14 @@ const request = {
   referer: "https://example.com/a?b=c",
   userAgent: 'A "quoted" \\ agent\n',
 };
-const response = { hostPort: 443, status: 200, bytes: 5120 };
+const outcome = { durationMs: 1200, waitedMs: 3, replica: "shop/web.1", id: 'a"b', cause: "it was slow" };
+const response = { hostPort: 443, status: 200, bytes: 5120, ...outcome };
 const nowMs = Date.UTC(2026, 0, 2, 3, 4, 5);
 
 Deno.test("the access log has Apache's format, without query strings unless they are wanted", () => {
   const start = "shop.example.com:443 203.0.113.7 - - [02/Jan/2026:03:04:05 +0000]";
-  const agent = '"A \\"quoted\\" \\\\ agent\\x0a"';
+  const agent = '"A \\"quoted\\" \\\\ agent\\x0a" ' +
+    'duration_ms=1200 waited_ms=3 replica="shop/web.1" id="a\\"b" cause="it was slow"';
   assert.equal(
     accessLine(request, response, { hasQueries: false, nowMs }),
     `${start} "GET /cart HTTP/1.1" 200 5120 "https://example.com/a" ${agent}\n`,
@@ -46,12 +48,14 @@ Deno.test("requests are logged and counted for their workload, over HTTP/1.1 and
   await curl("/none", "-H", "Host: nothing");
   await until("all requests are logged", () => lines.split("\n").length === 4);
   const shown = lines.trimEnd().split("\n").map((line) =>
-    line.replace(/\[.*?\]/, "[]").replace(/ \d+ "-"/, ' N "-"')
+    line.replace(/\[.*?\]/, "[]").replace(/ \d+ "-"/, ' N "-"').replace(/duration_ms=\d+ waited_ms=\d+/, "MS")
+      .replace(/id="[0-9a-f-]{36}"/, "ID")
   );
   assert.deepEqual(shown, [
-    `app:${test.port} 192.0.2.1 - - [] "GET /one HTTP/1.1" 200 N "-" "tester"`,
-    `app:${test.port} 192.0.2.1 - - [] "GET /two HTTP/2.0" 200 N "-" "tester"`,
-    `nothing:${test.port} 192.0.2.1 - - [] "GET /none HTTP/1.1" 404 N "-" "tester"`,
+    `app:${test.port} 192.0.2.1 - - [] "GET /one HTTP/1.1" 200 N "-" "tester" MS replica="app" ID cause=""`,
+    `app:${test.port} 192.0.2.1 - - [] "GET /two HTTP/2.0" 200 N "-" "tester" MS replica="app" ID cause=""`,
+    `nothing:${test.port} 192.0.2.1 - - [] "GET /none HTTP/1.1" 404 N "-" "tester" MS replica="" ID ` +
+    'cause="no workload answers to \\"nothing\\" on this port"',
   ]);
   const counted = await test.proxy.requests();
   assert.deepEqual(counted.map(({ id, count, errors }) => [id, count, errors]), [["app", 2, 0]]);

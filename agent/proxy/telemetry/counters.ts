@@ -1,4 +1,5 @@
 import type { ProxyStats, WorkloadRequests } from "../types.ts";
+import { RequestLog } from "./request_log.ts";
 import { ServiceCounters } from "./service_requests.ts";
 
 const DURATION_BOUNDS_SECONDS = [
@@ -39,6 +40,7 @@ export class Counters {
   /** Counters of client requests by workload. */
   readonly workloads = new RequestCounters();
   readonly services = new ServiceCounters();
+  readonly requestLog = new RequestLog();
   readonly #requests = [0, 0, 0, 0, 0];
   /** Number of requests per bucket of the duration histogram, not cumulative. The last bucket counts durations above all bounds. */
   readonly #durations = new Array<number>(DURATION_BOUNDS_SECONDS.length + 1).fill(0);

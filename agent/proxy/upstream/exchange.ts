@@ -93,6 +93,8 @@ export class Exchange {
   connection?: UpstreamConnection;
   /** Resolves once the request is sent or has failed. Never rejects. */
   sending = SENT;
+  /** When the current attempt began to send the request, by `context.now`. Absent while the request waits. */
+  sentMs?: number;
   #delivery: Delivery = "unsent";
   /** Number of connections on which the request has been attempted. */
   #attempts = 0;
@@ -129,6 +131,11 @@ export class Exchange {
   /** Whether the complete request was read from the client and written to the upstream. */
   get sent(): boolean {
     return this.#delivery === "written" || this.#delivery === "streamed";
+  }
+
+  /** Whether the workload was told that the client has closed its side of the connection. */
+  get isAbandoned(): boolean {
+    return this.#isEndDue;
   }
 
   /**
@@ -220,6 +227,7 @@ export class Exchange {
   #begin(connection: UpstreamConnection, requestHead: Uint8Array): void {
     const { context, route: { isTunnel }, sendBody, isSafe } = this.options;
     this.connection = connection;
+    this.sentMs = context.now();
     this.#attempts++;
     this.#hasMoved = false;
     if (isTunnel && this.upstream.kind === "tcp") {
@@ -404,6 +412,7 @@ export class Exchange {
   #failOver(error: HttpError): void {
     const failover = this.#failover ??= { fallback: 0, replicas: new Set() };
     const { upstream, route } = this;
+    if (error instanceof Undelivered && error.hop !== "dropped") this.sentMs = undefined;
     const reason = retryReason(error, upstream);
     if (upstream.kind === "peer" && reason && !error.retry && error.hop !== "busy") {
       this.#reportStale(upstream, error);

@@ -28,6 +28,7 @@ import { FairPool } from "../io/fair_pool.ts";
 import { LocalWorkloads } from "../sleep/local_workloads.ts";
 import { AccessLog, type AccessLogOptions } from "../telemetry/access_log.ts";
 import { Counters } from "../telemetry/counters.ts";
+import type { RequestEntry } from "../telemetry/request_log.ts";
 import { type Notice, Notices } from "../telemetry/notices.ts";
 import type { ServiceRequests } from "../telemetry/service_requests.ts";
 import { type SiteOptions, Sites, type TlsCertificates } from "../tls/sites.ts";
@@ -313,6 +314,10 @@ export class ProxyWorker {
 
   requests(): WorkloadRequests[] {
     return this.#context.counters.workloads.snapshot();
+  }
+
+  takeRequestLog(): RequestEntry[] {
+    return this.#context.counters.requestLog.take();
   }
 
   takeServiceRequests(): ServiceRequests[] {

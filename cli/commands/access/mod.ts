@@ -70,6 +70,7 @@ function addTokenCommands(program: Command, io: Io, finish: Finish): void {
       "--scope <names>",
       "limit the token to these applications or workloads, e.g. shop, 'shop-*' or 'shop,shop-*'",
     )
+    .option("--logs", "with the role read: let the token also read logs, but no secrets")
     .option("--allow-overlap", "confirm a scope that overlaps the scope of another token")
     .addOption(
       parsed(

@@ -53,6 +53,7 @@ const COLUMNS: Record<string, (token: ReturnType<typeof described>) => string> =
   Ports: ({ ports }) => ports.join(","),
   Images: ({ images }) => images.join(","),
   Data: ({ managesData }) => managesData ? "yes" : "",
+  Logs: ({ role, readsLogs }) => readsLogs || role === "operate" || role === "admin" ? "yes" : "",
   Limits: ({ limits }) => amountsText(limits),
   Rules: ({ rules }) => rulesText(rules),
   Created: ({ createdAt = "" }) => createdAt,
@@ -67,6 +68,7 @@ export async function tokenCreate(
     role: string;
     scope?: string;
     allowOverlap?: true;
+    logs?: true;
     ttl?: number;
     json?: true;
   },
@@ -82,9 +84,12 @@ export async function tokenCreate(
     ...rights,
     privateRanges: options.privateRange,
     allowsOverlap: options.allowOverlap,
+    readsLogs: options.logs,
     ttlMs: BigInt(ttl ?? 0),
   };
-  const { token, unconfirmedNodes, rules, isNewScope } = await api.client(TokenService).create(request)
+  const { token, unconfirmedNodes, rules, isNewScope, readsLogs } = await api.client(TokenService).create(
+    request,
+  )
     .catch(api.failure(`Cannot create token "${name}"`));
   if (scope && role === "operate" && images === undefined) {
     await io.err(
@@ -97,6 +102,11 @@ export async function tokenCreate(
   await io.out(options.json ? `${JSON.stringify({ name, token })}\n` : `${token}\n`);
   await warnOfUnconfirmed(unconfirmedNodes, io);
   requireApplied(rules, options);
+  if (options.logs && !readsLogs) {
+    const reason =
+      "the agent runs an older release, and has ignored --logs; upgrade it, remove the token, and create it again";
+    throw actionError(`Cannot let the token "${name}" read logs`, reason);
+  }
   await printDone(`Created the token "${name}". Save it now: it cannot be shown again.`, io, options);
 }
 
@@ -251,6 +261,7 @@ function described(given: ApiToken | undefined, rules: ScopeRules | undefined) {
     ports,
     images,
     managesData,
+    readsLogs: token.readsLogs,
     limits: amountsOf(token.limits),
     rules: rules && { ...rules, $typeName: undefined, scope: undefined, limits: undefined },
     createdAt: createdAtMs === 0n ? undefined : formatTime(createdAtMs),

@@ -113,6 +113,10 @@ export function addLogs(parent: Command, io: Io, finish: Finish): void {
       ),
     )
     .addOption(parsed("--until <time>", "only lines up to this time", parsePointInTime))
+    .addOption(
+      new Option("--requests", "print the failed and slow HTTP requests instead, with their causes")
+        .conflicts("follow"),
+    )
     .option("--no-color", "do not color the service names")
     .option("--no-log-prefix", "do not print the service name before each line")
     .option("-t, --timestamps", "print the time of each line")

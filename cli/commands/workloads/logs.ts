@@ -10,16 +10,18 @@ import {
 } from "../../../proto/gen/hypercore/v1/log_pb.ts";
 import { firstOf } from "../../../runtime/lib/wording/repeats.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
-import { exitCode } from "../../exit.ts";
+import { exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
 import { resolveNames } from "../../current_project/mod.ts";
 import { LogPrinter } from "./log_printer.ts";
+import { formatRequests } from "./request_log.ts";
 
 export interface LogsOptions extends ClientOptions {
   follow?: true;
+  requests?: true;
   tail?: number;
   /** Start of the time range to print, in milliseconds since the epoch. */
   since?: number;
@@ -65,12 +67,35 @@ export async function logs(given: readonly string[], options: LogsOptions, io: I
     sinceMs: options.since === undefined ? undefined : BigInt(options.since),
     untilMs: options.until === undefined ? undefined : BigInt(options.until),
   });
+  if (options.requests && names.length > 1) {
+    throw new UsageError(
+      "Cannot list the requests of several names: give one application, service or workload",
+    );
+  }
   try {
+    if (options.requests) return await printRequests(request, { api, options, io, signal });
     return await print(readLogs(request, { api, io, signal }), options, io);
   } catch (error) {
     if (signal.aborted) return exitCode.interrupted;
     throw apiError(`Cannot read the log of "${names.join('", "')}"`, api, error);
   }
+}
+
+/** Prints the failed and slow requests, with notes about the nodes whose entries are missing. */
+async function printRequests(
+  { names: [name], tail, sinceMs, untilMs }: ReadLogsRequest,
+  { api, options, io, signal }: { api: Api; options: LogsOptions; io: Io; signal: AbortSignal },
+): Promise<number> {
+  const { requests, missing, omitted } = await api.client(LogService)
+    .listRequests({ name, tail, sinceMs, untilMs }, { signal });
+  await io.out(formatRequests(requests, options));
+  const notes = [...Map.groupBy(missing, ({ reason }) => reason)].map(([reason, group]) =>
+    `The requests to ${firstOf(group.map(({ node }) => node), MAX_NAMED_NODES)} are missing: ${reason}`
+  );
+  if (omitted > 0) notes.push(`Older entries are left out (${omitted}); list them with --until`);
+  if (requests.length === 0) notes.push(`Found no failed or slow requests of "${name}"`);
+  for (const note of notes) await io.err(`hypercore: ${printable(note, MAX_NOTE_LENGTH)}\n`);
+  return exitCode.ok;
 }
 
 /** Prints the log lines that the agent streams, with notes about missing logs. Returns the exit code. */

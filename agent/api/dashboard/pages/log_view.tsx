@@ -58,7 +58,10 @@ export function LogView(
     return (
       <section class="log" id="log">
         <h2>Log</h2>
-        <p class="hint">Logs can contain secrets, so reading them requires a token with the role operate.</p>
+        <p class="hint">
+          Logs can contain secrets, so reading them requires a token with the role operate, or one created
+          with --logs.
+        </p>
       </section>
     );
   }

@@ -2,6 +2,7 @@
 // @generated from file hypercore/v1/log.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
+import type { NewerValue } from "../../../newer_value.ts";
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Message } from "@bufbuild/protobuf";
@@ -10,7 +11,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/log.proto.
  */
 export const file_hypercore_v1_log: GenFile = /*@__PURE__*/
-  fileDesc("ChZoeXBlcmNvcmUvdjEvbG9nLnByb3RvEgxoeXBlcmNvcmUudjEi2QEKD1JlYWRMb2dzUmVxdWVzdBINCgVuYW1lcxgBIAMoCRIOCgZmb2xsb3cYAiABKAgSFgoOYXdhaXRzX3VwZGF0ZXMYByABKAgSEQoEdGFpbBgDIAEoDUgAiAEBEhUKCHNpbmNlX21zGAQgASgDSAGIAQESFQoIdW50aWxfbXMYBSABKANIAogBARIrCgZyZXN1bWUYBiABKAsyGy5oeXBlcmNvcmUudjEuTG9nUmVzdW1wdGlvbkIHCgVfdGFpbEILCglfc2luY2VfbXNCCwoJX3VudGlsX21zIpYBCg1Mb2dSZXN1bXB0aW9uEhQKDGZvbGxvd2luZ19tcxgBIAEoAxI9Cglwb3NpdGlvbnMYAiADKAsyKi5oeXBlcmNvcmUudjEuTG9nUmVzdW1wdGlvbi5Qb3NpdGlvbnNFbnRyeRowCg5Qb3NpdGlvbnNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIs4BChBSZWFkTG9nc1Jlc3BvbnNlEigKBXN0YXJ0GAEgASgLMhcuaHlwZXJjb3JlLnYxLkxvZ3NTdGFydEgAEicKBWxpbmVzGAIgASgLMhYuaHlwZXJjb3JlLnYxLkxvZ0xpbmVzSAASLAoHbWlzc2luZxgDIAEoCzIZLmh5cGVyY29yZS52MS5NaXNzaW5nTG9nc0gAEjAKCWZvbGxvd2luZxgEIAEoCzIbLmh5cGVyY29yZS52MS5Mb2dzRm9sbG93aW5nSABCBwoFZXZlbnQiQQoJTG9nc1N0YXJ0Eg0KBW5hbWVzGAEgAygJEhMKC3dpdGhvdXRfbG9nGAIgAygJEhAKCGlzX2dyb3VwGAMgASgIIm8KCExvZ0xpbmVzEgwKBG5hbWUYASABKAkSEwoLd29ya2xvYWRfaWQYAiABKAkSDAoEbm9kZRgDIAEoCRIMCgRkYXRhGAQgASgMEhIKCndyaXR0ZW5fbXMYBSABKAMSEAoIcG9zaXRpb24YBiABKAkiOgoLTWlzc2luZ0xvZ3MSDAoEbm9kZRgBIAEoCRIOCgZyZWFzb24YAiABKAkSDQoFbmFtZXMYAyADKAkiHgoNTG9nc0ZvbGxvd2luZxINCgVhdF9tcxgBIAEoAyLAAQoRU2VhcmNoTG9nc1JlcXVlc3QSDQoFbmFtZXMYASADKAkSDAoEdGV4dBgCIAEoCRIVCgh1bnRpbF9tcxgDIAEoA0gAiAEBEjsKBmJlZm9yZRgEIAMoCzIrLmh5cGVyY29yZS52MS5TZWFyY2hMb2dzUmVxdWVzdC5CZWZvcmVFbnRyeRotCgtCZWZvcmVFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAQ6AjgBQgsKCV91bnRpbF9tcyL/AQoSU2VhcmNoTG9nc1Jlc3BvbnNlEiYKBWxpbmVzGAEgAygLMhcuaHlwZXJjb3JlLnYxLkZvdW5kTGluZRIqCgdtaXNzaW5nGAIgAygLMhkuaHlwZXJjb3JlLnYxLk1pc3NpbmdMb2dzEjoKBW9sZGVyGAMgAygLMisuaHlwZXJjb3JlLnYxLlNlYXJjaExvZ3NSZXNwb25zZS5PbGRlckVudHJ5EisKBnJlc3VtZRgEIAEoCzIbLmh5cGVyY29yZS52MS5Mb2dSZXN1bXB0aW9uGiwKCk9sZGVyRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgEOgI4ASJJCglGb3VuZExpbmUSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJEgwKBHRleHQYAyABKAkSEgoKd3JpdHRlbl9tcxgEIAEoAyJ7Cg5TY2FuTG9nUmVxdWVzdBITCgt3b3JrbG9hZF9pZBgBIAEoCRISCgpyZW1vdmVkX21zGAIgASgDEgwKBHRleHQYAyABKAkSFQoIdW50aWxfbXMYBCABKANIAIgBARIOCgZiZWZvcmUYBSABKARCCwoJX3VudGlsX21zIkgKD1NjYW5Mb2dSZXNwb25zZRIoCgVsaW5lcxgBIAMoCzIZLmh5cGVyY29yZS52MS5TY2FubmVkTGluZRILCgNlbmQYAiABKAQiPwoLU2Nhbm5lZExpbmUSDAoEdGV4dBgBIAEoCRISCgp3cml0dGVuX21zGAIgASgDEg4KBm9mZnNldBgDIAEoBCI9Cg9MaXN0TG9nc1JlcXVlc3QSFAoMYXBwbGljYXRpb25zGAEgAygJEhQKDHdvcmtsb2FkX2lkcxgCIAMoCSI3ChBMaXN0TG9nc1Jlc3BvbnNlEiMKBGxvZ3MYASADKAsyFS5oeXBlcmNvcmUudjEuTm9kZUxvZyJsCgdOb2RlTG9nEhMKC3dvcmtsb2FkX2lkGAEgASgJEgwKBG5hbWUYAiABKAkSFgoOYXBwbGljYXRpb25faWQYAyABKAkSEgoKY3JlYXRlZF9tcxgEIAEoAxISCgpyZW1vdmVkX21zGAUgASgDMqIBCgpMb2dTZXJ2aWNlEkcKBFJlYWQSHS5oeXBlcmNvcmUudjEuUmVhZExvZ3NSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlJlYWRMb2dzUmVzcG9uc2UwARJLCgZTZWFyY2gSHy5oeXBlcmNvcmUudjEuU2VhcmNoTG9nc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuU2VhcmNoTG9nc1Jlc3BvbnNlMpwBCg5Ob2RlTG9nU2VydmljZRJFCgRMaXN0Eh0uaHlwZXJjb3JlLnYxLkxpc3RMb2dzUmVxdWVzdBoeLmh5cGVyY29yZS52MS5MaXN0TG9nc1Jlc3BvbnNlEkMKBFNjYW4SHC5oeXBlcmNvcmUudjEuU2NhbkxvZ1JlcXVlc3QaHS5oeXBlcmNvcmUudjEuU2NhbkxvZ1Jlc3BvbnNlYgZwcm90bzM");
+  fileDesc("ChZoeXBlcmNvcmUvdjEvbG9nLnByb3RvEgxoeXBlcmNvcmUudjEi2QEKD1JlYWRMb2dzUmVxdWVzdBINCgVuYW1lcxgBIAMoCRIOCgZmb2xsb3cYAiABKAgSFgoOYXdhaXRzX3VwZGF0ZXMYByABKAgSEQoEdGFpbBgDIAEoDUgAiAEBEhUKCHNpbmNlX21zGAQgASgDSAGIAQESFQoIdW50aWxfbXMYBSABKANIAogBARIrCgZyZXN1bWUYBiABKAsyGy5oeXBlcmNvcmUudjEuTG9nUmVzdW1wdGlvbkIHCgVfdGFpbEILCglfc2luY2VfbXNCCwoJX3VudGlsX21zIpYBCg1Mb2dSZXN1bXB0aW9uEhQKDGZvbGxvd2luZ19tcxgBIAEoAxI9Cglwb3NpdGlvbnMYAiADKAsyKi5oeXBlcmNvcmUudjEuTG9nUmVzdW1wdGlvbi5Qb3NpdGlvbnNFbnRyeRowCg5Qb3NpdGlvbnNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIs4BChBSZWFkTG9nc1Jlc3BvbnNlEigKBXN0YXJ0GAEgASgLMhcuaHlwZXJjb3JlLnYxLkxvZ3NTdGFydEgAEicKBWxpbmVzGAIgASgLMhYuaHlwZXJjb3JlLnYxLkxvZ0xpbmVzSAASLAoHbWlzc2luZxgDIAEoCzIZLmh5cGVyY29yZS52MS5NaXNzaW5nTG9nc0gAEjAKCWZvbGxvd2luZxgEIAEoCzIbLmh5cGVyY29yZS52MS5Mb2dzRm9sbG93aW5nSABCBwoFZXZlbnQiQQoJTG9nc1N0YXJ0Eg0KBW5hbWVzGAEgAygJEhMKC3dpdGhvdXRfbG9nGAIgAygJEhAKCGlzX2dyb3VwGAMgASgIIm8KCExvZ0xpbmVzEgwKBG5hbWUYASABKAkSEwoLd29ya2xvYWRfaWQYAiABKAkSDAoEbm9kZRgDIAEoCRIMCgRkYXRhGAQgASgMEhIKCndyaXR0ZW5fbXMYBSABKAMSEAoIcG9zaXRpb24YBiABKAkiOgoLTWlzc2luZ0xvZ3MSDAoEbm9kZRgBIAEoCRIOCgZyZWFzb24YAiABKAkSDQoFbmFtZXMYAyADKAkiHgoNTG9nc0ZvbGxvd2luZxINCgVhdF9tcxgBIAEoAyLAAQoRU2VhcmNoTG9nc1JlcXVlc3QSDQoFbmFtZXMYASADKAkSDAoEdGV4dBgCIAEoCRIVCgh1bnRpbF9tcxgDIAEoA0gAiAEBEjsKBmJlZm9yZRgEIAMoCzIrLmh5cGVyY29yZS52MS5TZWFyY2hMb2dzUmVxdWVzdC5CZWZvcmVFbnRyeRotCgtCZWZvcmVFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAQ6AjgBQgsKCV91bnRpbF9tcyL/AQoSU2VhcmNoTG9nc1Jlc3BvbnNlEiYKBWxpbmVzGAEgAygLMhcuaHlwZXJjb3JlLnYxLkZvdW5kTGluZRIqCgdtaXNzaW5nGAIgAygLMhkuaHlwZXJjb3JlLnYxLk1pc3NpbmdMb2dzEjoKBW9sZGVyGAMgAygLMisuaHlwZXJjb3JlLnYxLlNlYXJjaExvZ3NSZXNwb25zZS5PbGRlckVudHJ5EisKBnJlc3VtZRgEIAEoCzIbLmh5cGVyY29yZS52MS5Mb2dSZXN1bXB0aW9uGiwKCk9sZGVyRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgEOgI4ASJJCglGb3VuZExpbmUSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJEgwKBHRleHQYAyABKAkSEgoKd3JpdHRlbl9tcxgEIAEoAyKHAQoTTGlzdFJlcXVlc3RzUmVxdWVzdBIMCgRuYW1lGAEgASgJEhEKBHRhaWwYAiABKA1IAIgBARIVCghzaW5jZV9tcxgDIAEoA0gBiAEBEhUKCHVudGlsX21zGAQgASgDSAKIAQFCBwoFX3RhaWxCCwoJX3NpbmNlX21zQgsKCV91bnRpbF9tcyKCAQoUTGlzdFJlcXVlc3RzUmVzcG9uc2USLQoIcmVxdWVzdHMYASADKAsyGy5oeXBlcmNvcmUudjEuTG9nZ2VkUmVxdWVzdBIqCgdtaXNzaW5nGAIgAygLMhkuaHlwZXJjb3JlLnYxLk1pc3NpbmdMb2dzEg8KB29taXR0ZWQYAyABKA0i9AEKDUxvZ2dlZFJlcXVlc3QSDQoFYXRfbXMYASABKAMSDAoEa2luZBgCIAEoCRIKCgJpZBgDIAEoCRIOCgZtZXRob2QYBCABKAkSDAoEaG9zdBgFIAEoCRIMCgRwYXRoGAYgASgJEg4KBnN0YXR1cxgHIAEoDRITCgtkdXJhdGlvbl9tcxgIIAEoARIRCgl3YWl0ZWRfbXMYCSABKAESDQoFY2F1c2UYCiABKAkSDAoEbmFtZRgLIAEoCRITCgt3b3JrbG9hZF9pZBgMIAEoCRIMCgRub2RlGA0gASgJEhYKDmFwcGxpY2F0aW9uX2lkGA4gASgJIikKF0xpc3ROb2RlUmVxdWVzdHNSZXF1ZXN0Eg4KBm93bmVycxgBIAMoCSJ7Cg5TY2FuTG9nUmVxdWVzdBITCgt3b3JrbG9hZF9pZBgBIAEoCRISCgpyZW1vdmVkX21zGAIgASgDEgwKBHRleHQYAyABKAkSFQoIdW50aWxfbXMYBCABKANIAIgBARIOCgZiZWZvcmUYBSABKARCCwoJX3VudGlsX21zIkgKD1NjYW5Mb2dSZXNwb25zZRIoCgVsaW5lcxgBIAMoCzIZLmh5cGVyY29yZS52MS5TY2FubmVkTGluZRILCgNlbmQYAiABKAQiPwoLU2Nhbm5lZExpbmUSDAoEdGV4dBgBIAEoCRISCgp3cml0dGVuX21zGAIgASgDEg4KBm9mZnNldBgDIAEoBCI9Cg9MaXN0TG9nc1JlcXVlc3QSFAoMYXBwbGljYXRpb25zGAEgAygJEhQKDHdvcmtsb2FkX2lkcxgCIAMoCSI3ChBMaXN0TG9nc1Jlc3BvbnNlEiMKBGxvZ3MYASADKAsyFS5oeXBlcmNvcmUudjEuTm9kZUxvZyJsCgdOb2RlTG9nEhMKC3dvcmtsb2FkX2lkGAEgASgJEgwKBG5hbWUYAiABKAkSFgoOYXBwbGljYXRpb25faWQYAyABKAkSEgoKY3JlYXRlZF9tcxgEIAEoAxISCgpyZW1vdmVkX21zGAUgASgDMvkBCgpMb2dTZXJ2aWNlEkcKBFJlYWQSHS5oeXBlcmNvcmUudjEuUmVhZExvZ3NSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlJlYWRMb2dzUmVzcG9uc2UwARJLCgZTZWFyY2gSHy5oeXBlcmNvcmUudjEuU2VhcmNoTG9nc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuU2VhcmNoTG9nc1Jlc3BvbnNlElUKDExpc3RSZXF1ZXN0cxIhLmh5cGVyY29yZS52MS5MaXN0UmVxdWVzdHNSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkxpc3RSZXF1ZXN0c1Jlc3BvbnNlMvcBCg5Ob2RlTG9nU2VydmljZRJFCgRMaXN0Eh0uaHlwZXJjb3JlLnYxLkxpc3RMb2dzUmVxdWVzdBoeLmh5cGVyY29yZS52MS5MaXN0TG9nc1Jlc3BvbnNlEkMKBFNjYW4SHC5oeXBlcmNvcmUudjEuU2NhbkxvZ1JlcXVlc3QaHS5oeXBlcmNvcmUudjEuU2NhbkxvZ1Jlc3BvbnNlElkKDExpc3RSZXF1ZXN0cxIlLmh5cGVyY29yZS52MS5MaXN0Tm9kZVJlcXVlc3RzUmVxdWVzdBoiLmh5cGVyY29yZS52MS5MaXN0UmVxdWVzdHNSZXNwb25zZWIGcHJvdG8z");
 
 /**
  * @generated from message hypercore.v1.ReadLogsRequest
@@ -410,6 +411,207 @@ export const FoundLineSchema: GenMessage<FoundLine> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_log, 9);
 
 /**
+ * @generated from message hypercore.v1.ListRequestsRequest
+ */
+export type ListRequestsRequest = Message<"hypercore.v1.ListRequestsRequest"> & {
+  /**
+   * Whose requests to list: APP, APP/SERVICE, APP/SERVICE.N, or the id or name of a workload.
+   *
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * Number of newest entries; absent for all.
+   *
+   * @generated from field: optional uint32 tail = 2;
+   */
+  tail?: number | undefined;
+
+  /**
+   * Only requests that ended in this period, milliseconds since the epoch.
+   *
+   * @generated from field: optional int64 since_ms = 3;
+   */
+  sinceMs?: bigint | undefined;
+
+  /**
+   * @generated from field: optional int64 until_ms = 4;
+   */
+  untilMs?: bigint | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.ListRequestsRequest.
+ * Use `create(ListRequestsRequestSchema)` to create a new message.
+ */
+export const ListRequestsRequestSchema: GenMessage<ListRequestsRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_log, 10);
+
+/**
+ * @generated from message hypercore.v1.ListRequestsResponse
+ */
+export type ListRequestsResponse = Message<"hypercore.v1.ListRequestsResponse"> & {
+  /**
+   * At most the newest 2,000 entries, oldest first.
+   *
+   * @generated from field: repeated hypercore.v1.LoggedRequest requests = 1;
+   */
+  requests: LoggedRequest[];
+
+  /**
+   * The nodes whose entries are missing.
+   *
+   * @generated from field: repeated hypercore.v1.MissingLogs missing = 2;
+   */
+  missing: MissingLogs[];
+
+  /**
+   * Number of older entries that did not fit. An earlier `until_ms` lists them.
+   *
+   * @generated from field: uint32 omitted = 3;
+   */
+  omitted: number;
+};
+
+/**
+ * Describes the message hypercore.v1.ListRequestsResponse.
+ * Use `create(ListRequestsResponseSchema)` to create a new message.
+ */
+export const ListRequestsResponseSchema: GenMessage<ListRequestsResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_log, 11);
+
+/**
+ * A failed or slow HTTP request. The visitor chooses `id`, `method`, `host` and `path`. Each has at most 200
+ * characters of printable ASCII, with \xNN for any other byte.
+ *
+ * @generated from message hypercore.v1.LoggedRequest
+ */
+export type LoggedRequest = Message<"hypercore.v1.LoggedRequest"> & {
+  /**
+   * When the request ended, in milliseconds since the epoch by the clock of `node`.
+   *
+   * @generated from field: int64 at_ms = 1;
+   */
+  atMs: bigint;
+
+  /**
+   * One of "failed" (a status of 500 or more, or an incomplete response) or "slow" (a second or more until the
+   * response began).
+   *
+   * @generated from field: string kind = 2;
+   */
+  kind: "failed" | "slow" | NewerValue;
+
+  /**
+   * The header X-Request-Id, which the workload gets too. The proxy adds it unless the client has sent one.
+   *
+   * @generated from field: string id = 3;
+   */
+  id: string;
+
+  /**
+   * @generated from field: string method = 4;
+   */
+  method: string;
+
+  /**
+   * @generated from field: string host = 5;
+   */
+  host: string;
+
+  /**
+   * The path, without the query string.
+   *
+   * @generated from field: string path = 6;
+   */
+  path: string;
+
+  /**
+   * Status of the response; 499 if the client's connection closed before there was one.
+   *
+   * @generated from field: uint32 status = 7;
+   */
+  status: number;
+
+  /**
+   * Time from the first byte of the request to the end of the response.
+   *
+   * @generated from field: double duration_ms = 8;
+   */
+  durationMs: number;
+
+  /**
+   * The part of the duration before the request was sent to the replica, including failed attempts.
+   *
+   * @generated from field: double waited_ms = 9;
+   */
+  waitedMs: number;
+
+  /**
+   * Why the request failed or was slow, in words.
+   *
+   * @generated from field: string cause = 10;
+   */
+  cause: string;
+
+  /**
+   * APP/SERVICE.N of the replica that was tried last, or APP/SERVICE if none was available. For a standalone
+   * workload, the name that the call used.
+   *
+   * @generated from field: string name = 11;
+   */
+  name: string;
+
+  /**
+   * Id of that replica or workload; empty if no replica was available.
+   *
+   * @generated from field: string workload_id = 12;
+   */
+  workloadId: string;
+
+  /**
+   * Name of the node that the client was connected to.
+   *
+   * @generated from field: string node = 13;
+   */
+  node: string;
+
+  /**
+   * See NodeLog.application_id.
+   *
+   * @generated from field: string application_id = 14;
+   */
+  applicationId: string;
+};
+
+/**
+ * Describes the message hypercore.v1.LoggedRequest.
+ * Use `create(LoggedRequestSchema)` to create a new message.
+ */
+export const LoggedRequestSchema: GenMessage<LoggedRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_log, 12);
+
+/**
+ * @generated from message hypercore.v1.ListNodeRequestsRequest
+ */
+export type ListNodeRequestsRequest = Message<"hypercore.v1.ListNodeRequestsRequest"> & {
+  /**
+   * Names of applications, and ids of standalone workloads.
+   *
+   * @generated from field: repeated string owners = 1;
+   */
+  owners: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.ListNodeRequestsRequest.
+ * Use `create(ListNodeRequestsRequestSchema)` to create a new message.
+ */
+export const ListNodeRequestsRequestSchema: GenMessage<ListNodeRequestsRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_log, 13);
+
+/**
  * Requests one page of the matching lines in the log of one container; see SearchLogsRequest.
  *
  * @generated from message hypercore.v1.ScanLogRequest
@@ -450,7 +652,7 @@ export type ScanLogRequest = Message<"hypercore.v1.ScanLogRequest"> & {
  * Use `create(ScanLogRequestSchema)` to create a new message.
  */
 export const ScanLogRequestSchema: GenMessage<ScanLogRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_log, 10);
+  messageDesc(file_hypercore_v1_log, 14);
 
 /**
  * @generated from message hypercore.v1.ScanLogResponse
@@ -476,7 +678,7 @@ export type ScanLogResponse = Message<"hypercore.v1.ScanLogResponse"> & {
  * Use `create(ScanLogResponseSchema)` to create a new message.
  */
 export const ScanLogResponseSchema: GenMessage<ScanLogResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_log, 11);
+  messageDesc(file_hypercore_v1_log, 15);
 
 /**
  * @generated from message hypercore.v1.ScannedLine
@@ -505,7 +707,7 @@ export type ScannedLine = Message<"hypercore.v1.ScannedLine"> & {
  * Use `create(ScannedLineSchema)` to create a new message.
  */
 export const ScannedLineSchema: GenMessage<ScannedLine> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_log, 12);
+  messageDesc(file_hypercore_v1_log, 16);
 
 /**
  * Requests the container logs that belong to any of these applications or workloads.
@@ -529,7 +731,7 @@ export type ListLogsRequest = Message<"hypercore.v1.ListLogsRequest"> & {
  * Use `create(ListLogsRequestSchema)` to create a new message.
  */
 export const ListLogsRequestSchema: GenMessage<ListLogsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_log, 13);
+  messageDesc(file_hypercore_v1_log, 17);
 
 /**
  * @generated from message hypercore.v1.ListLogsResponse
@@ -546,7 +748,7 @@ export type ListLogsResponse = Message<"hypercore.v1.ListLogsResponse"> & {
  * Use `create(ListLogsResponseSchema)` to create a new message.
  */
 export const ListLogsResponseSchema: GenMessage<ListLogsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_log, 14);
+  messageDesc(file_hypercore_v1_log, 18);
 
 /**
  * The log of one container. Times are milliseconds since the epoch.
@@ -594,7 +796,7 @@ export type NodeLog = Message<"hypercore.v1.NodeLog"> & {
  * Use `create(NodeLogSchema)` to create a new message.
  */
 export const NodeLogSchema: GenMessage<NodeLog> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_log, 15);
+  messageDesc(file_hypercore_v1_log, 19);
 
 /**
  * The logs of applications, services and workloads, including the logs of containers that were replaced, moved or removed. Every node
@@ -627,6 +829,17 @@ export const LogService: GenService<{
     input: typeof SearchLogsRequestSchema;
     output: typeof SearchLogsResponseSchema;
   },
+  /**
+   * Returns the failed and slow HTTP requests that the proxies of all nodes have logged. Fails with `not_found`
+   * for an unknown name.
+   *
+   * @generated from rpc hypercore.v1.LogService.ListRequests
+   */
+  listRequests: {
+    methodKind: "unary";
+    input: typeof ListRequestsRequestSchema;
+    output: typeof ListRequestsResponseSchema;
+  },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_log, 0);
 
@@ -651,6 +864,14 @@ export const NodeLogService: GenService<{
     methodKind: "unary";
     input: typeof ScanLogRequestSchema;
     output: typeof ScanLogResponseSchema;
+  },
+  /**
+   * @generated from rpc hypercore.v1.NodeLogService.ListRequests
+   */
+  listRequests: {
+    methodKind: "unary";
+    input: typeof ListNodeRequestsRequestSchema;
+    output: typeof ListRequestsResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_log, 1);
