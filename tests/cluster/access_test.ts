@@ -13,6 +13,7 @@ import {
 import {
   AppFoldersSchema,
   DeployRequestSchema,
+  RestoreAppRequestSchema,
   UpdateImageRequestSchema,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ListVolumesRequestSchema } from "../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -343,6 +344,14 @@ Deno.test("a scope limits the volumes that can be measured", () => {
   ) {
     assert.throws(send, { code: "denied" });
   }
+});
+
+Deno.test("a copy of data needs both applications in the scope", () => {
+  const restore = (application: string, from: string) =>
+    limited(RestoreAppRequestSchema, { application, from });
+  assert.equal(restore("shop", "").application, "shop");
+  assert.throws(() => restore("shop", "blog"), { code: "denied" });
+  assert.throws(() => restore("blog", "shop"), { code: "denied" });
 });
 
 Deno.test("an update is limited to the workloads and images of the scope", () => {
