@@ -1,8 +1,13 @@
 import { create } from "@bufbuild/protobuf";
 import { type Commit, CommitSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { AbortScope } from "../../../../runtime/lib/async.ts";
+
+/** Time after which a deploy continues without its commit, in milliseconds. */
+const GIT_TIMEOUT_MS = 5_000;
 
 /** Returns the commit that is checked out in a directory; undefined without Git, a repository or a commit. */
 export async function commitOf(directory: string): Promise<Commit | undefined> {
+  using scope = new AbortScope([], { timeoutMs: GIT_TIMEOUT_MS });
   try {
     // Root may run this in a repository that a service can write, so Git must start no program from its settings.
     const { success, stdout } = await new Deno.Command("git", {
@@ -18,7 +23,7 @@ export async function commitOf(directory: string): Promise<Commit | undefined> {
       ],
       env: { GIT_ALLOW_PROTOCOL: "" },
       stdin: "null",
-      signal: AbortSignal.timeout(5_000),
+      signal: scope.signal,
     }).output();
     const [id, subject] = new TextDecoder().decode(stdout).split("\n");
     return success ? create(CommitSchema, { id, subject }) : undefined;
