@@ -31,6 +31,19 @@ Deno.test("the token comes from the flag, the environment or the data directory"
   assert.match(removed.err, /rejects the one in --token or HYPERCORE_TOKEN; if it has expired/);
 });
 
+Deno.test("an empty HYPERCORE_TOKEN is named as the cause, unless there is another token", async () => {
+  const fake: FakeApi = { token: "s3cret", cluster: { list: () => ({ states: [] }) } };
+  for (const value of ["", " \n"]) {
+    const { code, err } = await against(fake, ["list"], { env: { HYPERCORE_TOKEN: value } });
+    assert.equal(code, 2);
+    assert.match(err, /^hypercore: HYPERCORE_TOKEN is set, but empty; in CI, check that the secret exists/);
+  }
+  const env = { HYPERCORE_TOKEN: "" };
+  assert.equal((await against(fake, ["list", "--token", "s3cret"], { env })).code, 0);
+  const files = { "/var/lib/hypercore/token": "s3cret" };
+  assert.equal((await against(fake, ["list"], { env, files })).code, 0);
+});
+
 Deno.test("an unreachable agent gives one error line that says what to do", async () => {
   const result = await runCli(["list", "--api", "127.0.0.1:1"]);
   assert.equal(result.code, 1);

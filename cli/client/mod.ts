@@ -22,6 +22,7 @@ import { bareHost, formatHostPort, isLoopback } from "../../runtime/lib/hosts.ts
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { bareToken, normalizePem } from "../../runtime/lib/text_files/credentials.ts";
 import { CommandError, exitCode, UsageError } from "../exit.ts";
+import { EMPTY_TOKEN, hasEmptyToken } from "./empty_token.ts";
 import { describeTarget, Failover, NoNodeError } from "./failover.ts";
 import type { Http2Api } from "./http2_api.ts";
 import { TlsRequiredError } from "./http2_exchange.ts";
@@ -174,6 +175,7 @@ export function apiEndpoint(options: ClientOptions, io: Io) {
   const url = apiUrl(options);
   const isLocal = isLoopback(bareHost(url));
   const token = options.token ?? (isLocal ? tokenFromFile(options.dataDir, io) : undefined);
+  if (!token && hasEmptyToken(io)) throw new UsageError(EMPTY_TOKEN);
   const ownPin = options.apiPin ?? (isLocal ? localPin(options.dataDir, io) : undefined);
   const pin = ownPin ?? parseToken(token ?? "")?.pin;
   // Never send a token unencrypted to another machine. A local agent may listen only on loopback, where it

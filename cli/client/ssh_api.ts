@@ -8,6 +8,7 @@ import { CommandError, exitCode } from "../exit.ts";
 import { untilInterrupted } from "../interrupt.ts";
 import type { Io } from "../io.ts";
 import type { SshDestination } from "../parse/ssh_destination.ts";
+import { EMPTY_TOKEN, hasEmptyToken } from "./empty_token.ts";
 import type { Http2Api, Http2ApiOptions } from "./http2_api.ts";
 import { asRoot, NOT_FOUND, sshArgs, sshReason } from "./ssh.ts";
 import { WHOLE_MESSAGE } from "../../runtime/lib/error_tags.ts";
@@ -93,8 +94,9 @@ async function dial(
   const code = await ended;
   const action = `Cannot reach the agent of "${destination.login}"`;
   if (interrupt.signal.aborted) throw new CommandError(`${action}: interrupted`, exitCode.interrupted);
+  const withoutRoot = "log in as root, allow sudo without a password, or give --token";
   const hint = /sudo(-rs)?: (?!hypercore)/.test(stderr)
-    ? "; log in as root, allow sudo without a password, or give --token"
+    ? `; ${hasEmptyToken(io) ? EMPTY_TOKEN : withoutRoot}`
     : code === NOT_FOUND
     ? "; install it"
     : "";
