@@ -38,8 +38,7 @@ async function installMissing(options: PackageOptions): Promise<boolean> {
   const { exists, io } = options;
   const required = missingPackages(exists, options);
   const recommended = missingRecommended(options).filter(({ name }) => !required.includes(name));
-  const names = [...required, ...recommended.map(({ name }) => name)];
-  if (names.length === 0) return false;
+  if (required.length + recommended.length === 0) return false;
   if (required.length > 0) await io.out(`missing, and required: ${required.join(" ")}\n`);
   for (const { name, purpose } of recommended) await io.out(`missing for ${purpose}: ${name}\n`);
   const hasApt = program("apt-get").some(exists);
@@ -51,10 +50,19 @@ async function installMissing(options: PackageOptions): Promise<boolean> {
     throw new CommandError(`Cannot install: this machine lacks ${required.join(", ")}; ${wayOut}`);
   }
   await aptUpdate(options);
-  await aptInstall(names, options).catch((cause) => {
+  await aptInstall(required, options).catch((cause) => {
     throw new CommandError(`Cannot install the packages: ${reasonOf(cause)}`, exitCode.failed, { cause });
   });
-  return true;
+  let hasInstalled = required.length > 0;
+  // One call for each, because apt installs nothing if it lacks one of the packages that it is given.
+  for (const { name, purpose } of recommended) {
+    await aptInstall([name], options).then(
+      () => hasInstalled = true,
+      (error) =>
+        io.err(`warning: continuing without ${name}, which is only for ${purpose}: ${reasonOf(error)}\n`),
+    );
+  }
+  return hasInstalled;
 }
 
 async function agrees({ yes, dryRun, io }: PackageOptions): Promise<boolean> {

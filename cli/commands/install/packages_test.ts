@@ -29,7 +29,7 @@ async function outcome(
 
 Deno.test("install gets missing packages only after a yes", async () => {
   for (const consent of [{ typed: "y" }, { yes: true }]) {
-    assert.equal(await outcome("nft restic", consent), "update; install nftables restic");
+    assert.equal(await outcome("nft restic", consent), "update; install nftables; install restic");
     assert.equal(await outcome("", consent), "");
   }
   for (const refusal of [{ typed: "n" }, { typed: "" }, {}]) {
@@ -47,11 +47,28 @@ Deno.test("install goes on without recommended packages, but a joining node need
   assert.equal(await outcome("wg", { needsWireGuard: true, yes: true }), "update; install wireguard-tools");
 });
 
+Deno.test("install warns of a recommended package that apt cannot install, and gets the others", async () => {
+  const installed: string[] = [];
+  let warnings = "";
+  const io = fake<Io>({
+    out: () => Promise.resolve(),
+    err: (text) => Promise.resolve(void (warnings += text)),
+  });
+  const run: PackageOptions["run"] = ({ args }) => {
+    const code = args[0] === "install" && args.includes("restic") ? 100 : 0;
+    if (code === 0 && args[0] === "install") installed.push(...args.slice(1).filter((arg) => arg[0] !== "-"));
+    return Promise.resolve({ code, stdout: "", stderr: "E: Unable to locate package restic\n" });
+  };
+  assert.equal(await outcome("nft restic catatonit", { yes: true, run, io }), "");
+  assert.deepEqual(installed, ["nftables", "catatonit"]);
+  assert.match(warnings, /^warning: continuing without restic, which is only for backups: .* locate package/);
+});
+
 Deno.test("the package of the storage daemon depends on the release", async () => {
   const on = (debianVersion: string) => outcome("qemu-storage-daemon", { debianVersion, yes: true });
   assert.equal(await on("13.1\n"), "update; install qemu-utils");
   for (const version of ["12.9\n", "trixie/sid\n"]) {
-    assert.match(await on(version), /qemu-system-common qemu-utils$/);
+    assert.match(await on(version), /qemu-system-common; install qemu-utils$/);
   }
 });
 
@@ -67,7 +84,7 @@ Deno.test("install says why it cannot get packages", async () => {
 Deno.test("each package that install gets is also kept from removal, unless it is essential", async () => {
   const all = missingPackages(() => false, { needsWireGuard: true });
   const lacks = "update-ca-certificates ssh restic catatonit qemu-storage-daemon";
-  const recommended = (await outcome(lacks, { yes: true })).replace("update; install ", "").split(" ");
+  const recommended = (await outcome(lacks, { yes: true })).split("; install ").slice(1);
   const unkept = [...all, ...recommended].filter((name) => !AGENT_PACKAGES.includes(name));
   assert.deepEqual(unkept, ["e2fsprogs", "mount", "perl-base"]);
 });
