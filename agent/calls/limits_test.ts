@@ -130,7 +130,10 @@ async function start() {
     serve(ClusterService, { logs: async ({ id }) => ({ logs: await localCalls.logs(id) }) });
     serve(WorkloadService, new WorkloadApi({ localCalls, manager, engine }).service());
     serve(FileService, localFiles({ engine }));
-    serve(ImageService, imageService(images, { store: {}, scoped: fake({}), audit: { record() {} } }));
+    serve(
+      ImageService,
+      imageService(images, { store: {}, scoped: fake({}), core: fake({}), audit: { record() {} } }),
+    );
   });
   const { address: { port } } = undo.use(
     await listenApi({ address: { host: "127.0.0.1", port: 0 }, handler, log: silentLog }),

@@ -1,8 +1,17 @@
+import { existsSync } from "node:fs";
+
 /**
  * User and group id under which the proxy process runs. No account is needed, because neither useradd nor
  * systemd assigns ids from 65520 to 65533.
  */
 export const PROXY_USER = 65_521;
+
+let isProcMounted: boolean | undefined;
+
+/** Whether this system has Linux's /proc. One without it, such as macOS, can only be a client. */
+export function hasProc(): boolean {
+  return isProcMounted ??= existsSync("/proc/self/fd");
+}
 
 /**
  * Parses /proc/PID/stat; see proc_pid_stat(5). `startedAt` distinguishes a process from a later process with
@@ -43,7 +52,7 @@ export function reenterDirectory(path: string): void {
     // Stay in the current directory if it is still the right one and only permission is lacking, as in
     // another user's home directory after `sudo -u`.
     const isOnlyClosed = error instanceof Deno.errors.PermissionDenied && workingDirectoryPath() === path;
-    if (!isOnlyClosed && Deno.build.os === "linux") Deno.chdir(FALLBACK_DIRECTORY);
+    if (!isOnlyClosed && hasProc()) Deno.chdir(FALLBACK_DIRECTORY);
   }
 }
 
@@ -55,7 +64,7 @@ export function directoryForChild(): string | undefined {
   try {
     Deno.statSync(Deno.cwd());
   } catch {
-    return Deno.build.os === "linux" ? FALLBACK_DIRECTORY : undefined;
+    return hasProc() ? FALLBACK_DIRECTORY : undefined;
   }
 }
 

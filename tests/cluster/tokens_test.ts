@@ -75,7 +75,7 @@ const OPERATE = words(`
   ClusterAdminService/Move
   ClusterService/Logs ClusterService/Spawn ClusterService/Stop
   FileService/Read FileService/Stat FileService/Write
-  ImageService/FindBlobs ImageService/Load ImageService/Pull ImageService/RemoveImage
+  ImageService/ChoosePlatform ImageService/FindBlobs ImageService/Load ImageService/Pull ImageService/RemoveImage
   LogService/ListRequests LogService/Read LogService/Search
   MirrorService/Compare MirrorService/Set
   CoverService/Settle CoverService/FindWriters
@@ -98,7 +98,7 @@ const LOGS = words(`
 
 /** Calls with which a token with a scope manages the folders and builds of its applications. */
 const OF_DEPLOYS = words(`
-  ImageService/FindBlobs ImageService/ListImages ImageService/Load ImageService/RemoveImage
+  ImageService/ChoosePlatform ImageService/FindBlobs ImageService/ListImages ImageService/Load ImageService/RemoveImage
   VolumeService/Import VolumeService/List VolumeService/ListOperations
 `);
 

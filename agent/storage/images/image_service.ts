@@ -2,12 +2,14 @@ import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import { ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { callName } from "../../rpc/access.ts";
+import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
 import { type Audit, NAMED, NOBODY } from "../../rpc/audit_entry.ts";
 import { CLIENT, isAdmin, scopeOf, slotHolder } from "../../rpc/principal.ts";
 import { streamProgress } from "../../rpc/progress.ts";
 import { parseImage } from "../../spec/mod.ts";
 import { imageMessage, pullProgress } from "../../workloads/convert.ts";
 import { requireDigest } from "./blob_service.ts";
+import { buildPlatform } from "./build_platform.ts";
 import type { Images } from "./images.ts";
 import type { ScopedImages } from "./scoped_images.ts";
 import type { SharedImages } from "./shared_images.ts";
@@ -24,10 +26,11 @@ export type ClientImages = Pick<SharedImages, "pull" | "load" | "findBlobs" | "l
  */
 export function imageService(
   images: ClientImages,
-  { store, scoped, audit }: {
+  { store, scoped, audit, core }: {
     store: Pick<Images, "variant" | "save">;
     scoped: Pick<ScopedImages, "load" | "findBlobs" | "list">;
     audit: Pick<Audit, "record">;
+    core: Pick<ClusterCore, "nodes">;
   },
 ): ServiceImpl<typeof ImageService> {
   const transfers = new Slots("image transfers", MAX_IMAGE_TRANSFERS);
@@ -89,6 +92,7 @@ export function imageService(
           await (scope ? scoped.findBlobs(digests, { scope, signal }) : images.findBlobs(digests, signal)),
       };
     },
+    choosePlatform: (request) => ({ platform: buildPlatform(core.nodes(), request) }),
     async resolveVariant({ imageRef, digest }, context) {
       requireDigest(digest);
       using _slot = transfers.take(slotHolder(context));

@@ -7,6 +7,7 @@
 import { fromBinary } from "@bufbuild/protobuf";
 import { BlobService } from "../../../proto/gen/hypercore/v1/blob_pb.ts";
 import {
+  ChoosePlatformRequestSchema,
   FindImageBlobsRequestSchema,
   ImageRecordSchema,
   ImageService,
@@ -122,7 +123,7 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
     garbage,
     peerApis,
     clientApis: [clientApi(ImageService, {
-      methods: imageService(shared, { store: images, scoped, audit: options.audit }),
+      methods: imageService(shared, { store: images, scoped, audit: options.audit, core }),
       access: {
         pull: { ...changes("operate", "imageRef"), stores: "pull the image" },
         load: {
@@ -132,6 +133,7 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
           stores: "load the image",
         },
         findBlobs: { role: "operate", scope: "any" },
+        choosePlatform: { role: "operate", scope: "any" },
         resolveVariant: changes("admin", "imageRef"),
         save: changes("admin", "name", "manifestDigest"),
         listImages: { ...READ, scope: "any" },
@@ -144,6 +146,7 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
         }),
         rules(ListImagesRequestSchema, {}),
         rules(RemoveImageRequestSchema, { imageRef: requireOwnBuild }),
+        rules(ChoosePlatformRequestSchema, { constraints: "free", clientArchitecture: "free" }),
         rules(FindImageBlobsRequestSchema, { digests: "free" }),
       ],
     })],

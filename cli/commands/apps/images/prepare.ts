@@ -1,4 +1,5 @@
 import { type Application, AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { hasProc } from "../../../../runtime/lib/processes.ts";
 import { readMountTable } from "../../../../runtime/volumes/mount_table.ts";
 import { type Api, apiError, CALL_TIMEOUT_MS } from "../../../client/mod.ts";
 import type { ImageBuild } from "../../../compose/types.ts";
@@ -8,6 +9,7 @@ import type { ClientOptions } from "../../../options/mod.ts";
 import { isOwnVariable } from "../../../options/settings.ts";
 import { printable } from "../../../output/mod.ts";
 import { buildahArguments } from "./buildah_arguments.ts";
+import { withPlatform } from "./platform.ts";
 import { BuildInputs, type StagedBuild } from "../consent/build_inputs.ts";
 import type { DeployFields } from "../deployment/deployment.ts";
 import type { NotePrinter } from "../deployment/notes.ts";
@@ -97,7 +99,8 @@ export async function build(
     const builder = await findBuilder(signal);
     await using inputs = await BuildInputs.open(builds, { options, api, io });
     for (const each of builds) {
-      await buildImage(await inputs.stage(each, { ...builder, signal }), { builder, notes, io, signal });
+      const targeted = { ...each, arguments: await withPlatform(each, { api, application, signal }) };
+      await buildImage(await inputs.stage(targeted, { ...builder, signal }), { builder, notes, io, signal });
       // Imported on demand, because its tar library would slow down each `up` and `run`.
       const { pushImage } = await import("../../images/send_images.ts");
       const [image] = await pushImage(each.image, { api, interrupt, io });
@@ -210,7 +213,7 @@ export async function buildImage(
  * restriction.
  */
 function bindableView(): string[] {
-  const isNeeded = Deno.build.os === "linux" && Deno.uid() === 0 &&
+  const isNeeded = hasProc() && Deno.uid() === 0 &&
     readMountTable().some(({ isUnbindable }) => isUnbindable);
   return isNeeded ? ["unshare", "--mount", "--propagation=private", "--"] : [];
 }

@@ -11,7 +11,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/image.proto.
  */
 export const file_hypercore_v1_image: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvaW1hZ2UucHJvdG8SDGh5cGVyY29yZS52MSJAChBQdWxsSW1hZ2VSZXF1ZXN0EhEKCWltYWdlX3JlZhgBIAEoCRIZChFyZXF1aXJlc19yZWdpc3RyeRgCIAEoCCJvCg5QdWxsSW1hZ2VFdmVudBIuCghwcm9ncmVzcxgBIAEoCzIaLmh5cGVyY29yZS52MS5QdWxsUHJvZ3Jlc3NIABIkCgVpbWFnZRgCIAEoCzITLmh5cGVyY29yZS52MS5JbWFnZUgAQgcKBWV2ZW50ImwKDFB1bGxQcm9ncmVzcxIOCgZkaWdlc3QYASABKAkSDgoGc3RhdHVzGAIgASgJEg0KBWJ5dGVzGAMgASgEEhMKC3RvdGFsX2J5dGVzGAQgASgEEhgKEGJ5dGVzX3Blcl9zZWNvbmQYBSABKAQiLgoQTG9hZEltYWdlUmVxdWVzdBIMCgRkYXRhGAEgASgMEgwKBG5hbWUYAiABKAkiOAoRTG9hZEltYWdlUmVzcG9uc2USIwoGaW1hZ2VzGAEgAygLMhMuaHlwZXJjb3JlLnYxLkltYWdlIigKFUZpbmRJbWFnZUJsb2JzUmVxdWVzdBIPCgdkaWdlc3RzGAEgAygJIikKFkZpbmRJbWFnZUJsb2JzUmVzcG9uc2USDwoHZGlnZXN0cxgBIAMoCSI6ChVSZXNvbHZlVmFyaWFudFJlcXVlc3QSEQoJaW1hZ2VfcmVmGAEgASgJEg4KBmRpZ2VzdBgCIAEoCSI+CgxJbWFnZVZhcmlhbnQSFwoPbWFuaWZlc3RfZGlnZXN0GAEgASgJEhUKDWNvbmZpZ19kaWdlc3QYAiABKAkiOQoQU2F2ZUltYWdlUmVxdWVzdBIXCg9tYW5pZmVzdF9kaWdlc3QYASABKAkSDAoEbmFtZRgCIAEoCSIhChFTYXZlSW1hZ2VSZXNwb25zZRIMCgRkYXRhGAEgASgMIhMKEUxpc3RJbWFnZXNSZXF1ZXN0IjkKEkxpc3RJbWFnZXNSZXNwb25zZRIjCgZpbWFnZXMYASADKAsyEy5oeXBlcmNvcmUudjEuSW1hZ2UiJwoSUmVtb3ZlSW1hZ2VSZXF1ZXN0EhEKCWltYWdlX3JlZhgBIAEoCSIVChNSZW1vdmVJbWFnZVJlc3BvbnNlImIKBUltYWdlEgwKBG5hbWUYASABKAkSDgoGZGlnZXN0GAIgASgJEhIKCnNpemVfYnl0ZXMYAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxIQCghwbGF0Zm9ybRgFIAEoCSK7AQoLSW1hZ2VSZWNvcmQSDAoEbmFtZRgBIAEoCRIOCgZkaWdlc3QYAiABKAkSDwoHbm9kZV9pZBgDIAEoCRIRCglub2RlX25hbWUYBCABKAkSGgoNaXNfZnJvbV9hZG1pbhgFIAEoCEgAiAEBEhYKCWxvYWRlZF9ieRgGIAEoCUgBiAEBEhYKDnJvbGxlZF9iYWNrX2luGAcgAygJQhAKDl9pc19mcm9tX2FkbWluQgwKCl9sb2FkZWRfYnkyvAQKDEltYWdlU2VydmljZRJGCgRQdWxsEh4uaHlwZXJjb3JlLnYxLlB1bGxJbWFnZVJlcXVlc3QaHC5oeXBlcmNvcmUudjEuUHVsbEltYWdlRXZlbnQwARJJCgRMb2FkEh4uaHlwZXJjb3JlLnYxLkxvYWRJbWFnZVJlcXVlc3QaHy5oeXBlcmNvcmUudjEuTG9hZEltYWdlUmVzcG9uc2UoARJWCglGaW5kQmxvYnMSIy5oeXBlcmNvcmUudjEuRmluZEltYWdlQmxvYnNSZXF1ZXN0GiQuaHlwZXJjb3JlLnYxLkZpbmRJbWFnZUJsb2JzUmVzcG9uc2USUQoOUmVzb2x2ZVZhcmlhbnQSIy5oeXBlcmNvcmUudjEuUmVzb2x2ZVZhcmlhbnRSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLkltYWdlVmFyaWFudBJJCgRTYXZlEh4uaHlwZXJjb3JlLnYxLlNhdmVJbWFnZVJlcXVlc3QaHy5oeXBlcmNvcmUudjEuU2F2ZUltYWdlUmVzcG9uc2UwARJPCgpMaXN0SW1hZ2VzEh8uaHlwZXJjb3JlLnYxLkxpc3RJbWFnZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkxpc3RJbWFnZXNSZXNwb25zZRJSCgtSZW1vdmVJbWFnZRIgLmh5cGVyY29yZS52MS5SZW1vdmVJbWFnZVJlcXVlc3QaIS5oeXBlcmNvcmUudjEuUmVtb3ZlSW1hZ2VSZXNwb25zZWIGcHJvdG8z");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvaW1hZ2UucHJvdG8SDGh5cGVyY29yZS52MSJAChBQdWxsSW1hZ2VSZXF1ZXN0EhEKCWltYWdlX3JlZhgBIAEoCRIZChFyZXF1aXJlc19yZWdpc3RyeRgCIAEoCCJvCg5QdWxsSW1hZ2VFdmVudBIuCghwcm9ncmVzcxgBIAEoCzIaLmh5cGVyY29yZS52MS5QdWxsUHJvZ3Jlc3NIABIkCgVpbWFnZRgCIAEoCzITLmh5cGVyY29yZS52MS5JbWFnZUgAQgcKBWV2ZW50ImwKDFB1bGxQcm9ncmVzcxIOCgZkaWdlc3QYASABKAkSDgoGc3RhdHVzGAIgASgJEg0KBWJ5dGVzGAMgASgEEhMKC3RvdGFsX2J5dGVzGAQgASgEEhgKEGJ5dGVzX3Blcl9zZWNvbmQYBSABKAQiLgoQTG9hZEltYWdlUmVxdWVzdBIMCgRkYXRhGAEgASgMEgwKBG5hbWUYAiABKAkiOAoRTG9hZEltYWdlUmVzcG9uc2USIwoGaW1hZ2VzGAEgAygLMhMuaHlwZXJjb3JlLnYxLkltYWdlIigKFUZpbmRJbWFnZUJsb2JzUmVxdWVzdBIPCgdkaWdlc3RzGAEgAygJIikKFkZpbmRJbWFnZUJsb2JzUmVzcG9uc2USDwoHZGlnZXN0cxgBIAMoCSJJChVDaG9vc2VQbGF0Zm9ybVJlcXVlc3QSEwoLY29uc3RyYWludHMYASADKAkSGwoTY2xpZW50X2FyY2hpdGVjdHVyZRgCIAEoCSIqChZDaG9vc2VQbGF0Zm9ybVJlc3BvbnNlEhAKCHBsYXRmb3JtGAEgASgJIjoKFVJlc29sdmVWYXJpYW50UmVxdWVzdBIRCglpbWFnZV9yZWYYASABKAkSDgoGZGlnZXN0GAIgASgJIj4KDEltYWdlVmFyaWFudBIXCg9tYW5pZmVzdF9kaWdlc3QYASABKAkSFQoNY29uZmlnX2RpZ2VzdBgCIAEoCSI5ChBTYXZlSW1hZ2VSZXF1ZXN0EhcKD21hbmlmZXN0X2RpZ2VzdBgBIAEoCRIMCgRuYW1lGAIgASgJIiEKEVNhdmVJbWFnZVJlc3BvbnNlEgwKBGRhdGEYASABKAwiEwoRTGlzdEltYWdlc1JlcXVlc3QiOQoSTGlzdEltYWdlc1Jlc3BvbnNlEiMKBmltYWdlcxgBIAMoCzITLmh5cGVyY29yZS52MS5JbWFnZSInChJSZW1vdmVJbWFnZVJlcXVlc3QSEQoJaW1hZ2VfcmVmGAEgASgJIhUKE1JlbW92ZUltYWdlUmVzcG9uc2UiYgoFSW1hZ2USDAoEbmFtZRgBIAEoCRIOCgZkaWdlc3QYAiABKAkSEgoKc2l6ZV9ieXRlcxgDIAEoBBIVCg1jcmVhdGVkX2F0X21zGAQgASgDEhAKCHBsYXRmb3JtGAUgASgJIrsBCgtJbWFnZVJlY29yZBIMCgRuYW1lGAEgASgJEg4KBmRpZ2VzdBgCIAEoCRIPCgdub2RlX2lkGAMgASgJEhEKCW5vZGVfbmFtZRgEIAEoCRIaCg1pc19mcm9tX2FkbWluGAUgASgISACIAQESFgoJbG9hZGVkX2J5GAYgASgJSAGIAQESFgoOcm9sbGVkX2JhY2tfaW4YByADKAlCEAoOX2lzX2Zyb21fYWRtaW5CDAoKX2xvYWRlZF9ieTKZBQoMSW1hZ2VTZXJ2aWNlEkYKBFB1bGwSHi5oeXBlcmNvcmUudjEuUHVsbEltYWdlUmVxdWVzdBocLmh5cGVyY29yZS52MS5QdWxsSW1hZ2VFdmVudDABEkkKBExvYWQSHi5oeXBlcmNvcmUudjEuTG9hZEltYWdlUmVxdWVzdBofLmh5cGVyY29yZS52MS5Mb2FkSW1hZ2VSZXNwb25zZSgBElYKCUZpbmRCbG9icxIjLmh5cGVyY29yZS52MS5GaW5kSW1hZ2VCbG9ic1JlcXVlc3QaJC5oeXBlcmNvcmUudjEuRmluZEltYWdlQmxvYnNSZXNwb25zZRJbCg5DaG9vc2VQbGF0Zm9ybRIjLmh5cGVyY29yZS52MS5DaG9vc2VQbGF0Zm9ybVJlcXVlc3QaJC5oeXBlcmNvcmUudjEuQ2hvb3NlUGxhdGZvcm1SZXNwb25zZRJRCg5SZXNvbHZlVmFyaWFudBIjLmh5cGVyY29yZS52MS5SZXNvbHZlVmFyaWFudFJlcXVlc3QaGi5oeXBlcmNvcmUudjEuSW1hZ2VWYXJpYW50EkkKBFNhdmUSHi5oeXBlcmNvcmUudjEuU2F2ZUltYWdlUmVxdWVzdBofLmh5cGVyY29yZS52MS5TYXZlSW1hZ2VSZXNwb25zZTABEk8KCkxpc3RJbWFnZXMSHy5oeXBlcmNvcmUudjEuTGlzdEltYWdlc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuTGlzdEltYWdlc1Jlc3BvbnNlElIKC1JlbW92ZUltYWdlEiAuaHlwZXJjb3JlLnYxLlJlbW92ZUltYWdlUmVxdWVzdBohLmh5cGVyY29yZS52MS5SZW1vdmVJbWFnZVJlc3BvbnNlYgZwcm90bzM");
 
 /**
  * @generated from message hypercore.v1.PullImageRequest
@@ -188,6 +188,51 @@ export const FindImageBlobsResponseSchema: GenMessage<FindImageBlobsResponse> = 
   messageDesc(file_hypercore_v1_image, 6);
 
 /**
+ * @generated from message hypercore.v1.ChoosePlatformRequest
+ */
+export type ChoosePlatformRequest = Message<"hypercore.v1.ChoosePlatformRequest"> & {
+  /**
+   * The service's constraints; see VmSpawnRequest.constraints.
+   *
+   * @generated from field: repeated string constraints = 1;
+   */
+  constraints: string[];
+
+  /**
+   * The CPU of the client, such as "arm64". It is preferred, because it builds without emulation.
+   *
+   * @generated from field: string client_architecture = 2;
+   */
+  clientArchitecture: string;
+};
+
+/**
+ * Describes the message hypercore.v1.ChoosePlatformRequest.
+ * Use `create(ChoosePlatformRequestSchema)` to create a new message.
+ */
+export const ChoosePlatformRequestSchema: GenMessage<ChoosePlatformRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_image, 7);
+
+/**
+ * @generated from message hypercore.v1.ChoosePlatformResponse
+ */
+export type ChoosePlatformResponse = Message<"hypercore.v1.ChoosePlatformResponse"> & {
+  /**
+   * Operating system and CPU architecture, such as "linux/amd64".
+   *
+   * @generated from field: string platform = 1;
+   */
+  platform: string;
+};
+
+/**
+ * Describes the message hypercore.v1.ChoosePlatformResponse.
+ * Use `create(ChoosePlatformResponseSchema)` to create a new message.
+ */
+export const ChoosePlatformResponseSchema: GenMessage<ChoosePlatformResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_image, 8);
+
+/**
  * @generated from message hypercore.v1.ResolveVariantRequest
  */
 export type ResolveVariantRequest = Message<"hypercore.v1.ResolveVariantRequest"> & {
@@ -209,7 +254,7 @@ export type ResolveVariantRequest = Message<"hypercore.v1.ResolveVariantRequest"
  * Use `create(ResolveVariantRequestSchema)` to create a new message.
  */
 export const ResolveVariantRequestSchema: GenMessage<ResolveVariantRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_image, 7);
+  messageDesc(file_hypercore_v1_image, 9);
 
 /**
  * An image for one platform.
@@ -233,7 +278,7 @@ export type ImageVariant = Message<"hypercore.v1.ImageVariant"> & {
  * Use `create(ImageVariantSchema)` to create a new message.
  */
 export const ImageVariantSchema: GenMessage<ImageVariant> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_image, 8);
+  messageDesc(file_hypercore_v1_image, 10);
 
 /**
  * @generated from message hypercore.v1.SaveImageRequest
@@ -257,7 +302,7 @@ export type SaveImageRequest = Message<"hypercore.v1.SaveImageRequest"> & {
  * Use `create(SaveImageRequestSchema)` to create a new message.
  */
 export const SaveImageRequestSchema: GenMessage<SaveImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_image, 9);
+  messageDesc(file_hypercore_v1_image, 11);
 
 /**
  * @generated from message hypercore.v1.SaveImageResponse
@@ -274,7 +319,7 @@ export type SaveImageResponse = Message<"hypercore.v1.SaveImageResponse"> & {
  * Use `create(SaveImageResponseSchema)` to create a new message.
  */
 export const SaveImageResponseSchema: GenMessage<SaveImageResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_image, 10);
+  messageDesc(file_hypercore_v1_image, 12);
 
 /**
  * @generated from message hypercore.v1.ListImagesRequest
@@ -287,7 +332,7 @@ export type ListImagesRequest = Message<"hypercore.v1.ListImagesRequest"> & {
  * Use `create(ListImagesRequestSchema)` to create a new message.
  */
 export const ListImagesRequestSchema: GenMessage<ListImagesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_image, 11);
+  messageDesc(file_hypercore_v1_image, 13);
 
 /**
  * @generated from message hypercore.v1.ListImagesResponse
@@ -304,7 +349,7 @@ export type ListImagesResponse = Message<"hypercore.v1.ListImagesResponse"> & {
  * Use `create(ListImagesResponseSchema)` to create a new message.
  */
 export const ListImagesResponseSchema: GenMessage<ListImagesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_image, 12);
+  messageDesc(file_hypercore_v1_image, 14);
 
 /**
  * @generated from message hypercore.v1.RemoveImageRequest
@@ -321,7 +366,7 @@ export type RemoveImageRequest = Message<"hypercore.v1.RemoveImageRequest"> & {
  * Use `create(RemoveImageRequestSchema)` to create a new message.
  */
 export const RemoveImageRequestSchema: GenMessage<RemoveImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_image, 13);
+  messageDesc(file_hypercore_v1_image, 15);
 
 /**
  * @generated from message hypercore.v1.RemoveImageResponse
@@ -334,7 +379,7 @@ export type RemoveImageResponse = Message<"hypercore.v1.RemoveImageResponse"> & 
  * Use `create(RemoveImageResponseSchema)` to create a new message.
  */
 export const RemoveImageResponseSchema: GenMessage<RemoveImageResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_image, 14);
+  messageDesc(file_hypercore_v1_image, 16);
 
 /**
  * @generated from message hypercore.v1.Image
@@ -375,7 +420,7 @@ export type Image = Message<"hypercore.v1.Image"> & {
  * Use `create(ImageSchema)` to create a new message.
  */
 export const ImageSchema: GenMessage<Image> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_image, 15);
+  messageDesc(file_hypercore_v1_image, 17);
 
 /**
  * Value of the record image/SHA256, where SHA256 is the digest of the image's complete name. Written by image load.
@@ -432,7 +477,7 @@ export type ImageRecord = Message<"hypercore.v1.ImageRecord"> & {
  * Use `create(ImageRecordSchema)` to create a new message.
  */
 export const ImageRecordSchema: GenMessage<ImageRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_image, 16);
+  messageDesc(file_hypercore_v1_image, 18);
 
 /**
  * Images of this node. Implemented in agent/storage/images/image_service.ts.
@@ -468,6 +513,16 @@ export const ImageService: GenService<{
     methodKind: "unary";
     input: typeof FindImageBlobsRequestSchema;
     output: typeof FindImageBlobsResponseSchema;
+  },
+  /**
+   * Returns the platform for which a client should build a service's image.
+   *
+   * @generated from rpc hypercore.v1.ImageService.ChoosePlatform
+   */
+  choosePlatform: {
+    methodKind: "unary";
+    input: typeof ChoosePlatformRequestSchema;
+    output: typeof ChoosePlatformResponseSchema;
   },
   /**
    * Resolves an image digest to the manifest and config for this node's platform. The node fetches the image
