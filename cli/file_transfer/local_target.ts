@@ -2,7 +2,7 @@
 
 import { ignoreMissing } from "../../runtime/lib/files.ts";
 import { fileProblem } from "../compose/local_files.ts";
-import { extract, type ExtractOptions } from "./local_tar.ts";
+import { extract, type ExtractOptions } from "./extract.ts";
 
 /** Failure of a local file operation, in contrast to an error of the agent. */
 export class LocalError extends Error {}
@@ -15,13 +15,17 @@ export async function withExtracted(
 ): Promise<void> {
   const draft = await local(Deno.makeTempDir({ dir: directory, prefix: ".hypercore-cp-" }));
   try {
-    await extract(archive, draft, options).finally(() =>
+    await extract(dataOf(archive), draft, options).finally(() =>
       Deno.uid() === 0 ? undefined : local(makeWritable(draft))
     );
     await use(draft);
   } finally {
     await Deno.remove(draft, { recursive: true }).catch(() => {}); // This fails harmlessly if the temporary directory itself was renamed to the target.
   }
+}
+
+async function* dataOf(messages: AsyncIterable<{ data: Uint8Array }>): AsyncGenerator<Uint8Array> {
+  for await (const { data } of messages) yield data;
 }
 
 /**

@@ -6,7 +6,7 @@ const ARCHIVE_CHUNK_BYTES = 256 << 10;
 /** An entry of a tar archive. A regular file has `size` and `data`. */
 export interface NewTarEntry {
   name: string;
-  type?: "file" | "directory" | "symlink";
+  type?: "file" | "directory" | "symlink" | "link" | "fifo" | "character-device" | "block-device";
   linkname?: string;
   uid?: number;
   gid?: number;

@@ -6,6 +6,7 @@
 
 import { dirname, join } from "node:path";
 import { isWithin } from "../lib/paths.ts";
+import { hasProc } from "../lib/processes.ts";
 import { concatBytes } from "../lib/streams.ts";
 import { compareTexts } from "../lib/text.ts";
 import { type ForeignFile, openWithoutLinks, PathError } from "./foreign_trees.ts";
@@ -60,7 +61,7 @@ export function resolvePath(path: string): ResolvedPath {
  */
 export function openPath({ realPath, isStream }: Pick<ResolvedPath, "realPath" | "isStream">): OpenedPath {
   if (isStream) return new OpenedPath(realPath);
-  if (Deno.build.os !== "linux") return openUnpinned(realPath);
+  if (!hasProc()) return openUnpinned(realPath);
   try {
     return new OpenedPath(realPath, openWithoutLinks(realPath));
   } catch (error) {
@@ -73,8 +74,8 @@ export function openPath({ realPath, isStream }: Pick<ResolvedPath, "realPath" |
 }
 
 /**
- * Opens a path on systems without openat2(2), with a check for symbolic links that is open to races. That is
- * safe enough: the agent requires openat2, so no workload that could exploit the race runs on such a system.
+ * Opens a path on systems without openat2(2) or /proc, with a check for symbolic links that is open to races. That is
+ * safe enough: the agent requires both, so no workload that could exploit the race runs on such a system.
  */
 function openUnpinned(realPath: string): OpenedPath {
   if (resolvePath(realPath).links.length > 0) throw replacedByLink(realPath);
@@ -133,6 +134,11 @@ class OpenedPath implements Disposable {
   /** Returns the entries of a directory, ordered by name. */
   entries(): Deno.DirEntry[] {
     return Array.from(Deno.readDirSync(this.#ownPath)).sort((a, b) => compareTexts(a.name, b.name));
+  }
+
+  /** Opens an entry of a directory, which must not be a symbolic link. */
+  open(name: string): OpenedPath {
+    return new OpenedPath(join(this.realPath, name), this.descriptor?.open(name));
   }
 
   /** Examines an entry of a directory without following it. `linkname` is the target of a symbolic link. */

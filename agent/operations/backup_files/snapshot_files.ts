@@ -13,7 +13,7 @@ import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { snapshotArgument } from "../../storage/backups/repository.ts";
 import type { ReadableSnapshot } from "../../storage/backups/restic.ts";
-import { entryBytes, packEntries, type TarEntry, unpackEntries } from "./tar_entries.ts";
+import { entryBytes, packEntries, type TarEntry, unpackEntries } from "../../../runtime/lib/tar_entries.ts";
 
 /** Directory within a snapshot that contains the volume's files. */
 const DATA = "/data";

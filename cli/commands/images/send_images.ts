@@ -5,8 +5,10 @@ import { type Image, ImageService } from "../../../proto/gen/hypercore/v1/image_
 import { readArchive } from "../../../runtime/image/archive.ts";
 import { CHUNK_BYTES, inLargeChunks } from "../../../runtime/lib/chunks.ts";
 import { sha256Hex } from "../../../runtime/lib/digests.ts";
+import { openPath } from "../../../runtime/trees/resolved_paths.ts";
 import type { Api } from "../../client/mod.ts";
 import { CommandError } from "../../exit.ts";
+import { pack as packDirectory } from "../../file_transfer/pack.ts";
 import type { Interrupt } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { formatBytes, printable } from "../../output/mod.ts";
@@ -160,14 +162,12 @@ export async function* savedImage(ref: string, signal: AbortSignal): AsyncGenera
       buildah: ["push", "--quiet", ref, `dir:${dir}/buildah`],
     };
     for (const [program, args] of Object.entries(exports)) {
-      let reason = yield* output(program, args, signal);
+      const reason = yield* output(program, args, signal);
       if (reason === undefined) {
         await arrange(`${dir}/${program}`);
-        // Do not pass --sparse to tar. Agents ignore sparse entries in an archive, and file systems such as
-        // ZFS can report newly written files as sparse.
-        reason = yield* output("tar", ["--create", "--file=-", `--directory=${dir}/${program}`, "."], signal);
+        using layout = openPath({ realPath: await Deno.realPath(`${dir}/${program}`) });
+        return yield* packDirectory(layout, { name: ".", keepsOwners: false, signal });
       }
-      if (reason === undefined) return;
       reasons.push(`${program}: ${reason}`);
     }
     throw new CommandError(`Cannot push "${ref}": ${reasons.join("; ")}`);

@@ -1,5 +1,7 @@
+import { basename, dirname } from "node:path";
 import { FileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
 import { CHUNK_BYTES } from "../../../runtime/lib/chunks.ts";
+import { openPath } from "../../../runtime/trees/resolved_paths.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { expandNames } from "../../client/names.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
@@ -11,7 +13,7 @@ import {
   placeFiles,
   withExtracted,
 } from "../../file_transfer/local_target.ts";
-import { pack } from "../../file_transfer/local_tar.ts";
+import { pack } from "../../file_transfer/pack.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -116,7 +118,9 @@ async function upload(
   }
   const [, parent, last] = /^(.*\/)([^/]+)\/*$/s.exec(path) ?? ["", "/", "."];
   const [directory, name] = type === "directory" ? [path, lastPart(source)] : [parent, last];
-  await write(directory, pack(source, { name, isDirectory, keepsOwners, signal }));
+  using opened = openPath({ realPath: await local(Deno.realPath(isDirectory ? source : dirname(source))) });
+  const entry = isDirectory ? "." : basename(source);
+  await write(directory, pack(opened, { entry, name, keepsOwners, signal }));
 }
 
 /** Yields the request messages of an upload: first the target, then the archive in chunks. */

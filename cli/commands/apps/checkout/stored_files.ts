@@ -4,7 +4,6 @@ import { dirname, isAbsolute, join, resolve } from "node:path";
 import { RootAccess } from "../../../../agent/node/root_access.ts";
 import { FileService } from "../../../../proto/gen/hypercore/v1/files_pb.ts";
 import type { ProjectFile } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
-import { runCommand } from "../../../../runtime/lib/command.ts";
 import { ignoreMissing } from "../../../../runtime/lib/files.ts";
 import { type Api, apiError } from "../../../client/mod.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
@@ -19,11 +18,6 @@ import { printable } from "../../../output/mod.ts";
 /** Subdirectory of a checkout that holds the files from outside the project, under their absolute paths. */
 const OUTSIDE = ".outside";
 const WRITES_COPY = "to get a copy, run this command without a directory";
-/**
- * Arguments for `find` that clear setuid and setgid bits. Unlike Deno, `find` can handle file names that are
- * not UTF-8.
- */
-const CLEAR_SET_ID = "-type f ( -perm -4000 -o -perm -2000 ) -exec chmod ug-s {} +".split(" ");
 
 /** One run of `hypercore checkout`. */
 export interface Checkout {
@@ -153,11 +147,12 @@ function unpack(
   archive: AsyncIterable<{ data: Uint8Array }>,
   { name, target, folder, interrupt: { signal } }: Checkout & { name: string; target: string },
 ): Promise<void> {
-  const options = { directory: folder, keepsOwners: Deno.uid() === 0, keepsModes: true, signal };
-  return withExtracted(archive, options, async (draft) => {
-    const args = [draft, ...CLEAR_SET_ID];
-    const { code, stderr } = await runCommand({ program: "find", args, timeoutMs: Infinity, signal });
-    if (code !== 0) throw new Error(stderr.split("\n")[0]);
-    await merge(join(draft, name), target);
-  });
+  const options = {
+    directory: folder,
+    keepsOwners: Deno.uid() === 0,
+    keepsModes: true,
+    dropsSetId: true,
+    signal,
+  };
+  return withExtracted(archive, options, (draft) => merge(join(draft, name), target));
 }

@@ -11,7 +11,8 @@ import { fileProblem } from "../../../compose/local_files.ts";
 import { type OpenedPath, openPath } from "../../../../runtime/trees/resolved_paths.ts";
 import type { BuildInput, ImageBuild } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
-import { extract, pack } from "../../../file_transfer/local_tar.ts";
+import { extract } from "../../../file_transfer/extract.ts";
+import { pack } from "../../../file_transfer/pack.ts";
 import { printable } from "../../../output/mod.ts";
 import { type ConsentContext, Writers } from "./writers.ts";
 
@@ -151,19 +152,13 @@ export class BuildInputs implements AsyncDisposable {
   }
 }
 
-/** Copies a directory with tar, which opens each entry relative to its directory, and follows no link. */
+/** Copies a directory without following a link in it. */
 async function copyDirectory(
   source: OpenedPath,
   { target, image, signal }: { target: string; image: string; signal: AbortSignal },
 ): Promise<void> {
-  async function* archive() {
-    for await (
-      const data of pack(source.path, { name: ".", isDirectory: true, keepsOwners: false, signal })
-    ) {
-      yield { data };
-    }
-  }
-  await extract(archive(), target, { keepsOwners: false, keepsModes: true, signal }).catch((cause) => {
+  const archive = pack(source, { name: ".", keepsOwners: false, signal });
+  await extract(archive, target, { keepsOwners: false, keepsModes: true, signal }).catch((cause) => {
     signal.throwIfAborted();
     const message =
       `Cannot build "${image}": workloads can write to its context, and copying that context failed: ${cause.message}`;

@@ -13,7 +13,7 @@ import { fileProblem } from "../../../compose/local_files.ts";
 import { openPath } from "../../../../runtime/trees/resolved_paths.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
-import { pack } from "../../../file_transfer/local_tar.ts";
+import { pack } from "../../../file_transfer/pack.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import { digestOfFiles } from "../../../../agent/apps/stored_copies/path_contents.ts";
@@ -101,15 +101,9 @@ export async function seedPaths(
     const node = volumes.map((name) => nodes.get(name)).find(Boolean) ?? volumeNodes[volume];
     using opened = openPath({ realPath: path });
     const { isDirectory } = opened.stat;
-    // Open the parent directory safely too, and give tar a path through that handle. Otherwise tar would
-    // follow symbolic links in the directory part of the path.
     using parent = openPath({ realPath: dirname(path) });
-    const archive = pack(isDirectory ? opened.path : `${parent.path}/${basename(path)}`, {
-      name: isDirectory ? "." : basename(label),
-      isDirectory,
-      keepsOwners: true,
-      signal,
-    });
+    const selected = isDirectory ? { name: "." } : { entry: basename(path), name: basename(label) };
+    const archive = pack(isDirectory ? opened : parent, { ...selected, keepsOwners: true, signal });
     nodes.set(volume, await importVolume({ name: volume, node, archive }, options));
   }
 }

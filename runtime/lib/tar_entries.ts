@@ -4,8 +4,8 @@ import { Readable } from "node:stream";
 import { pipeline } from "node:stream/promises";
 // @ts-types="@types/tar-stream"
 import { extract, type Headers } from "tar-stream";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { type NewTarEntry, tarOf } from "../../../runtime/lib/tar_writer.ts";
+import { RuntimeError } from "./errors.ts";
+import { type NewTarEntry, tarOf } from "./tar_writer.ts";
 
 const BLOCK_BYTES = 512;
 /**
@@ -22,13 +22,14 @@ const MODE_IS_SET = 0o100000;
 /** A file in an archive. Its content can be read only until the next entry is requested. */
 export interface TarEntry {
   path: string;
+  /** Absent for a type that tar-stream does not know. */
   type: NewTarEntry["type"];
   sizeBytes: number;
   mode: number;
   uid: number;
   gid: number;
   modifiedAtMs: number;
-  /** Target of a symbolic link. */
+  /** Target of a link. */
   linkname?: string;
   content: AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
 }
@@ -55,7 +56,7 @@ export async function* unpackEntries(archive: AsyncIterable<Uint8Array>): AsyncG
         entry.header;
       yield {
         path: name,
-        type: type as TarEntry["type"], // restic archives no other types
+        type: (type ?? undefined) as TarEntry["type"],
         sizeBytes: size,
         mode,
         uid: Number(pax?.uid ?? uid),
@@ -77,11 +78,15 @@ export async function* unpackEntries(archive: AsyncIterable<Uint8Array>): AsyncG
  * Yields a tar archive of these entries. Throws `failed` if an entry's content does not match its declared
  * size.
  */
-export function packEntries(entries: AsyncIterable<TarEntry>): AsyncGenerator<Uint8Array<ArrayBuffer>> {
+export function packEntries(
+  entries: AsyncIterable<TarEntry> | Iterable<TarEntry>,
+): AsyncGenerator<Uint8Array<ArrayBuffer>> {
   return tarOf(newEntriesOf(entries));
 }
 
-async function* newEntriesOf(entries: AsyncIterable<TarEntry>): AsyncGenerator<NewTarEntry> {
+async function* newEntriesOf(
+  entries: AsyncIterable<TarEntry> | Iterable<TarEntry>,
+): AsyncGenerator<NewTarEntry> {
   for await (const entry of entries) {
     const { path: name, type, mode, uid, gid, linkname } = entry;
     const seconds = Math.floor(entry.modifiedAtMs / 1000);
