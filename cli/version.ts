@@ -6,7 +6,7 @@ export interface VersionInfo {
   version: string;
   /** Git commit, with `-modified` for uncommitted changes; "unknown" outside a repository. */
   commit: string;
-  /** Kind of build: "compiled", "self-extracting", or "source" in a checkout. */
+  /** Kind of build: "compiled", "self-extracting", "npm" for the client's package, or "source" in a checkout. */
   build: string;
   deno: string;
   v8: string;

@@ -3,7 +3,7 @@
 # If DENORT_BIN names Deno's base runtime, compiles the same bundle with that instead, unless the result fails its self-test.
 # HYPERCORE_BUILD=compile|pack insists on one of the two; HYPERCORE_BUILD=bundle only creates the bundle, as a directory to run with Deno.
 # Only HYPERCORE_BUILD=compile (make compile) lets Deno download the base runtime, for which we have no checksum.
-# HYPERCORE_PLATFORM=linux-amd64|linux-arm64|darwin-arm64 builds for another machine; the last one can only be compiled.
+# HYPERCORE_PLATFORM=linux-amd64|linux-arm64 builds for another machine.
 set -euo pipefail
 source "$(dirname "$0")/env.sh"
 cd "$root"
@@ -18,8 +18,7 @@ case $mode in "" | compile | pack | bundle) ;; *) die "HYPERCORE_BUILD is '$mode
 case $platform in
   linux-amd64) target_arch=x64 target=x86_64-unknown-linux-gnu ;;
   linux-arm64) target_arch=arm64 target=aarch64-unknown-linux-gnu ;;
-  darwin-arm64) target=aarch64-apple-darwin mode=compile ;;
-  *) die "HYPERCORE_PLATFORM is '$platform' (linux-amd64, linux-arm64 or darwin-arm64)" ;;
+  *) die "HYPERCORE_PLATFORM is '$platform' (linux-amd64 or linux-arm64)" ;;
 esac
 [ "$mode" = bundle ] || [ ! -d "$out" ] || die "cannot build $out: it is a directory; give the path of the executable"
 if [ "$mode" = bundle ] && [ -n "$(ls -A -- "$out" 2>/dev/null)" ] && ! grep -qs '"build": "bundled"' "$out/build.json"; then

@@ -15,7 +15,7 @@ fail() {
 field=
 { while [ "$field" != Uid: ] && read -r field _ uid _; do :; done </proc/self/status; } 2>/dev/null
 if [ "$field" != Uid: ]; then
-  [ "$(uname -s)" = Linux ] || fail "this file runs only on Linux; copy it to a server or a virtual machine with Debian 12 or 13"
+  [ "$(uname -s)" = Linux ] || fail "this file runs only on Linux; copy it to a server with Debian 12 or 13, and install the release's hypercore-client-VERSION.tgz here with npm"
   uid=$(id -u)
 fi
 

@@ -23,6 +23,7 @@ for each in ${HYPERCORE_ARCHS:-amd64 arm64}; do
   [ "$each" != "${arch/x64/amd64}" ] || HYPERCORE_CACHE_DIR=$work/cache tools/self-test.sh "$executable"
   deno run --allow-all --frozen --quiet tools/release/package.ts "$each" "$files"
 done
+tools/client.sh "$files" >/dev/null
 (cd "$files" && sha256sum -- *) >"$work/SHA256SUMS"
 mkdir -p "$out"
 mv -f "$files"/* "$work/SHA256SUMS" "$out"

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Checks without root that a build works on this machine: tools/self-test.sh EXECUTABLE [ARGUMENT…]
-# The arguments come before those of Hypercore, so the executable can be an emulator. Outside Linux there is only the client to check.
+# The arguments come before those of Hypercore, so the executable can be an emulator. The npm package has only the client to check.
 set -eu
 
 # expect TEXT COMMAND…: ends the script unless the command prints the text.
@@ -18,4 +18,4 @@ expect '"commit":' "$@" version --json
 expect "no agent answers" "$@" ps -A --api http://127.0.0.1:1
 expect "no agent answers" "$@" ps -A --api https://127.0.0.1:1
 echo "commands: ok"
-[ "$(uname -s)" != Linux ] || "$@" agent --self-test
+"$@" version | grep -qx 'build npm' || "$@" agent --self-test

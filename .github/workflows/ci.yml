@@ -42,20 +42,6 @@ jobs:
           path: build/hypercore-linux-amd64-compiled
           if-no-files-found: error
 
-  macos:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v7
-        with:
-          persist-credentials: false
-      - name: Compile the client for macOS
-        run: HYPERCORE_PLATFORM=darwin-arm64 make compile && mv build/hypercore build/hypercore-darwin-arm64
-      - uses: actions/upload-artifact@v7
-        with:
-          name: darwin
-          path: build/hypercore-darwin-arm64
-
   release:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
@@ -69,17 +55,12 @@ jobs:
         run: .github/in-debian.sh sh -c 'git clone . /tmp/again && make -C /tmp/again release && diff -r build/release /tmp/again/build/release'
       - uses: actions/upload-artifact@v7
         with:
-          name: linux
+          name: release
           path: build/release/
 
   self-test:
-    needs: [macos, release]
-    strategy:
-      matrix:
-        include:
-          - { runner: ubuntu-24.04-arm, file: hypercore-linux-arm64 }
-          - { runner: macos-15, file: hypercore-darwin-arm64 }
-    runs-on: ${{ matrix.runner }}
+    needs: release
+    runs-on: ubuntu-24.04-arm
     timeout-minutes: 10
     steps:
       - uses: actions/checkout@v7
@@ -87,9 +68,29 @@ jobs:
           persist-credentials: false
       - uses: actions/download-artifact@v8
         with:
+          name: release
           path: build
-          merge-multiple: true
-      - run: chmod +x build/${{ matrix.file }} && tools/self-test.sh build/${{ matrix.file }}
+      - run: chmod +x build/hypercore-linux-arm64 && tools/self-test.sh build/hypercore-linux-arm64
+
+  client:
+    needs: release
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, macos-15]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
+      - uses: actions/download-artifact@v8
+        with:
+          name: release
+          path: build
+      - run: npm install --global ./build/hypercore-client-*.tgz && tools/self-test.sh hypercore
 
   ubuntu:
     needs: release
@@ -104,7 +105,7 @@ jobs:
     steps:
       - uses: actions/download-artifact@v8
         with:
-          name: linux
+          name: release
       - name: Install on the runner itself, which starts a trial container
         run: chmod +x ${{ matrix.file }} && sudo ./${{ matrix.file }} install --yes
       - name: Run a container from a registry
@@ -115,8 +116,8 @@ jobs:
 
   publish:
     # If only `compile` has failed, it has uploaded nothing, and Linux gets the packed executables alone.
-    if: ${{ !cancelled() && github.ref_type == 'tag' && needs.test.result == 'success' && needs.self-test.result == 'success' && needs.ubuntu.result == 'success' }}
-    needs: [test, compile, self-test, ubuntu]
+    if: ${{ !cancelled() && github.ref_type == 'tag' && needs.test.result == 'success' && needs.self-test.result == 'success' && needs.client.result == 'success' && needs.ubuntu.result == 'success' }}
+    needs: [test, compile, self-test, client, ubuntu]
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:
@@ -131,7 +132,6 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
-          sha256sum hypercore-darwin-arm64 >>SHA256SUMS
           [ ! -e hypercore-linux-amd64-compiled ] || sha256sum hypercore-linux-amd64-compiled >>SHA256SUMS
           sha256sum --check SHA256SUMS
           gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --notes "See CHANGELOG.md." ./*

@@ -35,4 +35,7 @@ jobs:
         with:
           fetch-depth: 0 # for the earlier build of `upgrades`
           persist-credentials: false
-      - run: .github/in-debian.sh make test-long NAME=${{ matrix.name }}
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
+      - run: NODE_DIR=$(node -p 'path.resolve(process.execPath, "../..")') .github/in-debian.sh make test-long NAME=${{ matrix.name }}

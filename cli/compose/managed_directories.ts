@@ -5,6 +5,7 @@
  */
 
 import { dirname, join, resolve } from "node:path";
+import { hasProc } from "../../runtime/lib/processes.ts";
 import { managedMounts } from "../../runtime/volumes/mount_table.ts";
 import { isLink } from "../../runtime/trees/resolved_paths.ts";
 import type { ManagedDirectorySpec } from "./types.ts";
@@ -17,7 +18,7 @@ const MAX_LINKS = 40;
  * recognized by their mounts.
  */
 export function managedDirectories(): ManagedDirectorySpec[] {
-  if (Deno.build.os !== "linux") return [];
+  if (!hasProc()) return [];
   return managedMounts().map(({ path, application }) => ({ path, application }));
 }
 

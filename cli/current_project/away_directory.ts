@@ -5,6 +5,7 @@
  */
 
 import { resolve } from "node:path";
+import { hasProc } from "../../runtime/lib/processes.ts";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { connectApi } from "../client/mod.ts";
 import { enteredDirectory } from "../compose/managed_directories.ts";
@@ -19,7 +20,7 @@ import { type ManagedMount, managedMounts } from "../../runtime/volumes/mount_ta
 export function awayDirectory(
   { files, projectDirectory, cwd }: Pick<ComposeInput, "files" | "projectDirectory" | "cwd">,
 ): ManagedMount | undefined {
-  if (Deno.build.os !== "linux") return undefined;
+  if (!hasProc()) return undefined;
   return enteredDirectory(
     resolve(cwd, files.at(0) ?? projectDirectory ?? "."),
     managedMounts().filter(({ live }) => !live),

@@ -147,9 +147,14 @@ export async function stage(
   }
 }
 
-/** Returns the path of this program's executable. Throws {@linkcode CommandError} if the program runs from a source checkout. */
+/** Returns the path of this program's executable. Throws {@linkcode CommandError} if the program runs from a source checkout or the npm package. */
 export function ownExecutable(io: Pick<Io, "env">, build: string): string {
   if (build === "compiled") return Deno.execPath();
+  if (build === "npm") {
+    throw new CommandError(
+      "Cannot install this program: the npm package is only a client; name the release's hypercore-linux-amd64 or hypercore-linux-arm64 with --binary",
+    );
+  }
   // In the self-extracting build, the launcher sets this variable to the path of the executable.
   const path = io.env("HYPERCORE_EXECUTABLE");
   if (path !== undefined) return Deno.realPathSync(path);

@@ -5,7 +5,7 @@ const PC = { name: "pc", platform: "linux/x86_64", isPackage: false };
 const PI = { name: "pi", platform: "linux/aarch64", isPackage: false };
 const names = [
   "SHA256SUMS",
-  "hypercore-darwin-arm64",
+  "hypercore-client-0.7.0.tgz",
   "hypercore-linux-amd64",
   "hypercore-linux-amd64-compiled",
   "hypercore-linux-arm64",

@@ -2,6 +2,7 @@ import { resolve } from "node:path";
 import { RootAccess } from "../../../agent/node/root_access.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CoverService } from "../../../proto/gen/hypercore/v1/cover_pb.ts";
+import { hasProc } from "../../../runtime/lib/processes.ts";
 import { managedMounts } from "../../../runtime/volumes/mount_table.ts";
 import { connectApi } from "../../client/mod.ts";
 import { isRootOnNode } from "../../client/on_node.ts";
@@ -20,7 +21,7 @@ export async function releaseDeadPath(
   given: string,
   { options, io }: { options: ClientOptions; io: Io },
 ): Promise<boolean> {
-  const failing = Deno.build.os === "linux" ? managedMounts().filter(({ live }) => !live) : [];
+  const failing = hasProc() ? managedMounts().filter(({ live }) => !live) : [];
   const found = enteredDirectory(resolve(io.cwd(), given), failing);
   if (found?.rest !== "") return false;
   const { path, application } = found;
