@@ -1,7 +1,6 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import type { Application } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
-import { HOST_ARCHITECTURE } from "../../../../runtime/image/platform.ts";
 import type { Api } from "../../../client/mod.ts";
 import type { ImageBuild } from "../../../compose/types.ts";
 
@@ -18,8 +17,9 @@ export async function withPlatform(
     .flatMap(({ template }) => template.constraints);
   const named = constraints.find((text) => /^node\.arch=\w+$/.test(text));
   if (named !== undefined) return ["--platform", named.replace("node.arch=", "linux/"), ...words];
+  const clientArchitecture = Deno.build.arch === "aarch64" ? "arm64" : "amd64";
   try {
-    const request = { constraints: [...new Set(constraints)], clientArchitecture: HOST_ARCHITECTURE };
+    const request = { constraints: [...new Set(constraints)], clientArchitecture };
     const { platform } = await api.client(ImageService).choosePlatform(request, { signal });
     return ["--platform", platform, ...words];
   } catch (error) {
