@@ -28,6 +28,8 @@ import { denoIo, type Io } from "./io.ts";
 import { settingNamesOf } from "./options/settings.ts";
 import { hideSecretArguments } from "./process_arguments.ts";
 
+export { denoIo };
+
 /** Runs the command line of this process. Returns the exit code. */
 export function main(): Promise<number> {
   // When starting the agent, configure Deno's socket polling before anything else, because that may

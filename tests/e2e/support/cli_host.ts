@@ -1,8 +1,22 @@
 // Runs command lines of `hypercore` for `CliProcess`: reads requests from standard input and writes responses to standard
-// output, each as a line of JSON.
-import { denoIo, type Io } from "../../../cli/io.ts";
-import { run } from "../../../cli/mod.ts";
+// output, each as a line of JSON. $HOSTED_BUNDLE is the directory of a bundle, or empty for the sources.
+import { pathToFileURL } from "node:url";
+import type { Io } from "../../../cli/io.ts";
+import type * as Cli from "../../../cli/mod.ts";
+import { runCommonJs } from "../../../runtime/deno/lazy_modules.ts";
+import { nodeModule } from "../../../runtime/deno/modules.ts";
 import type { CliRequest, CliResponse } from "./cli_process.ts";
+
+const { denoIo, run } = await loadCli(Deno.env.get("HOSTED_BUNDLE"));
+
+async function loadCli(bundle: string | undefined): Promise<typeof Cli> {
+  // Deno would read all sources in advance if the specifier were a literal.
+  if (!bundle) return await import(import.meta.resolve("../../../cli/mod.ts"));
+  // A bundle looks for its files beside the main module.
+  Object.defineProperty(Deno, "mainModule", { value: pathToFileURL(`${bundle}/main.js`).href });
+  const { default: program } = await import(pathToFileURL(`${bundle}/agent.js`).href);
+  return runCommonJs(program, nodeModule);
+}
 
 async function answer({ id, args, env }: CliRequest): Promise<void> {
   const decoder = { out: new TextDecoder(), err: new TextDecoder() };

@@ -1,3 +1,4 @@
+import { cacheEnv, GATE_AGENT_FLAGS, isOfGate } from "./deno_args.ts";
 import type { Outcome } from "./live_agent.ts";
 
 /** A command line for `cli_host.ts`. */
@@ -30,7 +31,11 @@ export class CliProcess {
 
   /** `spawn` starts Deno with these arguments, in the network of the agent. */
   constructor(spawn: (args: string[], options: Deno.CommandOptions) => Deno.ChildProcess) {
-    this.#child = spawn(["run", "-A", "--no-check", "--config", CONFIG, HOST], {
+    // In the gate, the host shares the agent's program and its compiled code.
+    const bundle = isOfGate() ? Deno.env.get("HYPERCORE_BUNDLE")! : "";
+    const flags = bundle ? GATE_AGENT_FLAGS : ["-A", "--no-check", "--config", CONFIG];
+    this.#child = spawn(["run", ...flags, HOST], {
+      env: { ...cacheEnv(["agent"]), HOSTED_BUNDLE: bundle },
       stdin: "piped",
       stdout: "piped",
       stderr: "inherit",

@@ -10,6 +10,20 @@ export const V8_FLAGS = FLAGS.find((flag) => flag.startsWith("--v8-flags"))!;
 /** Environment with which users run the agent, as in tools/launcher.sh. */
 export const LAUNCHER_ENV = { [POLL_INTERVAL_VARIABLE]: "1" };
 
+/** Environment variable in which the gate names a directory for the caches of {@linkcode cacheEnv}. */
+export const CODE_CACHES = "HYPERCORE_CODE_CACHES";
+/**
+ * Flags of V8 for the agents of the gate, which start often and live briefly. They trade memory for CPU time: the cache has all
+ * functions compiled, and garbage is collected rarely. Long tests and benchmarks run the agent with the users' flags.
+ */
+const GATE_V8_FLAGS = [
+  V8_FLAGS,
+  "--no-lazy,--no-flush-bytecode",
+  "--initial-old-space-size=192,--min-semi-space-size=32,--max-semi-space-size=32",
+  "--single-threaded-gc,--no-memory-reducer",
+].join();
+export const GATE_AGENT_FLAGS = FLAGS.with(-1, GATE_V8_FLAGS);
+
 /**
  * Returns the arguments with which Deno runs `hypercore`: the bundle in the directory $HYPERCORE_BUNDLE, as users run it
  * and with half the CPU time per start, or else the sources.
@@ -32,9 +46,23 @@ export function invocation(
   bundle?: string,
 ): [program: string, args: string[]] {
   const executable = Deno.env.get("HYPERCORE_PROGRAM");
-  return executable !== undefined && flags.length === 0 && bundle === undefined
-    ? [executable, [...args]]
-    : [denoOf(bundle), denoArgs(args, flags, bundle)];
+  if (executable !== undefined && flags.length === 0 && bundle === undefined) return [executable, [...args]];
+  // Only the agent has these flags without additions.
+  const tuned = (arg: string) => arg === V8_FLAGS && isOfGate(bundle) ? GATE_V8_FLAGS : arg;
+  return [denoOf(bundle), denoArgs(args, flags, bundle).map(tuned)];
+}
+
+/**
+ * Returns the environment in which a command of the gate finds its compiled code. In a common cache, programs with different flags
+ * of V8 would replace each other's code.
+ */
+export function cacheEnv(args: readonly string[], otherBundle?: string): Record<string, string> {
+  return isOfGate(otherBundle) ? { DENO_DIR: `${Deno.env.get(CODE_CACHES)}/${cacheNameOf(args)}` } : {};
+}
+
+/** Reports whether a command runs from the bundle that the gate has built. */
+export function isOfGate(otherBundle?: string): boolean {
+  return Deno.env.has(CODE_CACHES) && otherBundle === undefined && !Deno.env.has("HYPERCORE_PROGRAM");
 }
 
 /** Returns the Deno that runs a bundle. The bundle of an earlier build can have its own. */

@@ -7,7 +7,7 @@ import { ociLayoutTar, type TestImage } from "../../support/images.ts";
 import { CliProcess } from "./cli_process.ts";
 import { listedWorkloads } from "./listed.ts";
 import { type Inventory, inventoryOf } from "./inventory.ts";
-import { invocation, LAUNCHER_ENV } from "./deno_args.ts";
+import { cacheEnv, invocation, LAUNCHER_ENV } from "./deno_args.ts";
 import { childrenOf, commandLine, killAndWait, mountNamespace } from "./processes.ts";
 import { makeStateDir } from "../../support/state_dir.ts";
 import { DEADLINE_MS, until } from "../../support/until.ts";
@@ -163,7 +163,7 @@ export class LiveAgent implements AsyncDisposable {
       ...invocation(this.agentArgs, this.#engineFlags, this.#bundle).flat(),
     ], {
       stdin: "null",
-      env: { ...LAUNCHER_ENV, PATH: this.searchPath },
+      env: { ...LAUNCHER_ENV, ...cacheEnv(this.agentArgs, this.#bundle), PATH: this.searchPath },
     });
     let ended = false;
     void this.#process.status.then(() => ended = true);
@@ -297,7 +297,7 @@ export class LiveAgent implements AsyncDisposable {
     }
     const child = this.host.spawn(...invocation(args, [], options.bundle), {
       cwd: options.cwd ?? this.dir,
-      env: this.cliEnv(options.env),
+      env: this.cliEnv({ ...cacheEnv(args, options.bundle), ...options.env }),
       stdin: options.stdin === undefined ? "null" : "piped",
       stdout: "piped",
       stderr: "piped",
@@ -330,7 +330,7 @@ export class LiveAgent implements AsyncDisposable {
       stderr: "piped",
       cwd: this.dir,
       ...options,
-      env: this.cliEnv(options.env),
+      env: this.cliEnv({ ...cacheEnv(args), ...options.env }),
     });
   }
 
