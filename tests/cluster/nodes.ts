@@ -105,7 +105,14 @@ export async function startNodes(
       return known.length >= nodes.length;
     }));
   const owned = stack.move();
-  return { nodes, [Symbol.asyncDispose]: () => owned.disposeAsync() };
+  return {
+    nodes,
+    async [Symbol.asyncDispose]() {
+      // All at once, because each waits for the news of its departure to spread. The stack reports their errors.
+      await Promise.allSettled(nodes.map((node) => node[Symbol.asyncDispose]()));
+      await owned.disposeAsync();
+    },
+  };
 }
 
 /**
