@@ -9,9 +9,15 @@ import { ignoreMissing } from "../../runtime/lib/files.ts";
 const TIMEOUT_MS = 20 * 60_000;
 /** Number of lines that are shown of a process which has ended without a list of errors. */
 const TAIL_LINES = 60;
-/** Saves CPU time where one process runs many nodes. Other tests go without it, because some measure their memory. */
-export const FEW_COLLECTIONS =
-  "--v8-flags=--min-semi-space-size=32,--max-semi-space-size=64,--single-threaded-gc";
+/** Most functions of a test run too rarely to repay their optimization, and a test often calls them again minutes later. */
+const LITTLE_COMPILATION =
+  "--v8-flags=--invocation-count-for-maglev=4000,--invocation-count-for-turbofan=60000,--no-flush-bytecode";
+/** Saves more CPU time where one process runs many nodes. Other tests go without it, because some measure their memory. */
+export const FEW_COLLECTIONS = [
+  LITTLE_COMPILATION,
+  "--min-semi-space-size=32,--max-semi-space-size=64,--initial-old-space-size=512",
+  "--single-threaded-gc,--no-memory-reducer",
+].join();
 
 /** Script that runs a command, and then prints its CPU seconds in user and kernel mode. */
 const TIMED = 'TIMEFORMAT="CPU seconds: %0U %0S"; time "$@"';
@@ -100,9 +106,9 @@ async function testCommand({ files, hasOwnMounts }: TestJob, module: string): Pr
     module,
     files.map((file) => `import "${pathToFileURL(resolve(file))}";\n`).join(""),
   );
-  const flags = /^tests\/(sim|fuzz|cluster)\//.test(files[0]) ? [FEW_COLLECTIONS] : [];
+  const flags = /^tests\/(sim|fuzz|cluster)\//.test(files[0]) ? FEW_COLLECTIONS : LITTLE_COMPILATION;
   const isolation = hasOwnMounts ? ["unshare", "--mount"] : [];
-  return [...isolation, Deno.execPath(), "test", "-A", "--no-check", "--quiet", ...flags, module];
+  return [...isolation, Deno.execPath(), "test", "-A", "--no-check", "--quiet", flags, module];
 }
 
 /** Reads the output of `deno test`, or of a check. Tests that end without their summary have failed, whatever the exit code. */

@@ -5,6 +5,7 @@
  * @module
  */
 import { availableParallelism } from "node:os";
+import { CODE_CACHES } from "../e2e/support/deno_args.ts";
 import { PORT_CLAIMS } from "../support/free_port.ts";
 import { affectedFiles, changedFiles } from "./changed_tests.ts";
 import type { Job } from "./jobs.ts";
@@ -47,7 +48,6 @@ async function runUnit(
   { bundle, obstacle }: { bundle: string; obstacle?: string },
 ): Promise<void> {
   const checks = [
-    { name: "types", command: ["deno", "check", "--doc", "--quiet", "."] },
     { name: "formatting", command: ["deno", "fmt", "--check"] },
     { name: "lint", command: ["deno", "lint"] },
     {
@@ -56,15 +56,17 @@ async function runUnit(
     },
     ...obstacle ? [] : [bundling(bundle)],
   ];
-  await run.stage("format, lint and types", { jobs: checks, concurrency: ONE_PER_CORE });
+  await run.stage("format and lint", { jobs: checks, concurrency: ONE_PER_CORE });
   if (run.hasFailed) return;
-  await run.stage("simulations and unit tests", {
-    jobs: jobsOf(unitGroups(filesOf("unit"))),
+  // The type check uses one core for minutes, so the tests run beside it.
+  const types = { name: "types", command: ["deno", "check", "--doc", "--quiet", "."] };
+  await run.stage("types, simulations and unit tests", {
+    jobs: [types, ...jobsOf(unitGroups(filesOf("unit")))],
     concurrency: ONE_PER_CORE,
   });
   const title = "a database survives the death of one of three nodes";
   if (obstacle) return run.skip(title, obstacle);
-  Deno.env.set("HYPERCORE_BUNDLE", bundle);
+  useBundle(bundle);
   await run.stage(title, { jobs: [{ files: filesOf("story") }], concurrency: ONE_PER_CORE });
 }
 
@@ -84,7 +86,7 @@ async function runSystem(run: TestRun, bundle: string): Promise<void> {
     concurrency: ONE_PER_CORE,
   });
   if (run.hasFailed) return;
-  Deno.env.set("HYPERCORE_BUNDLE", bundle);
+  useBundle(bundle);
   await run.stage("system tests", {
     jobs: systemGroups(filesOf("system")).map((files) => ({ files, hasOwnMounts: true })),
     concurrency: SYSTEM_JOBS,
@@ -95,6 +97,12 @@ async function runSystem(run: TestRun, bundle: string): Promise<void> {
 /** Returns the job that builds the bundle from which real agents and commands run. */
 function bundling(dir: string): Job {
   return { name: "bundle", command: ["env", "HYPERCORE_BUILD=bundle", "tools/build.sh", dir] };
+}
+
+/** Makes the real agents and commands of all later jobs run from a bundle. */
+function useBundle(dir: string): void {
+  Deno.env.set("HYPERCORE_BUNDLE", dir);
+  Deno.env.set(CODE_CACHES, `${dir}-caches`);
 }
 
 function filesOf(tier: Tier): string[] {

@@ -1,5 +1,6 @@
 /**
- * How the files of a tier are divided among processes. Long jobs come first, so that no core is idle at the end.
+ * How the files of a tier are divided among processes. Long jobs come first, so that no core is idle at the end. The groups are large,
+ * because `deno test` has no cache of compiled code: each process loads and compiles the agent anew.
  *
  * @module
  */
@@ -9,7 +10,7 @@ export function unitGroups(files: readonly string[]): string[][] {
   return divide(files, [
     [/^tests\/sim\/(sim|cluster|apps|nodes\/nodes)_/, 1],
     [/^tests\/(sim|fuzz)\//, 8],
-    [/./, 60],
+    [/./, 150],
   ]);
 }
 
@@ -21,15 +22,15 @@ export function systemGroups(files: readonly string[]): string[][] {
   return divide(files.toReversed(), [
     [/\/(site\/story|trust_cluster|microvm)_e2e/, 1],
     [/^tests\/interop\//, 3],
-    [/^tests\/cluster\//, 5],
+    [/^tests\/cluster\//, 10],
     [sharesAgent, 4],
     [/^runtime\/container\//, 4],
     [/^tests\/.*cluster/, 1],
     [/^tests\//, 5],
     // These measure the memory of their process.
     [/transfer_e2e/, 1],
-    [/_e2e_/, 6],
-    [/./, 4],
+    [/_e2e_/, 10],
+    [/./, 8],
   ]);
 }
 
