@@ -54,7 +54,8 @@ export class AlertPlan {
       alerts.map(changeOf).map((change) => [change, this.#sinceMs.get(change) ?? nowMs]),
     );
     const ageOf = (alert: Alert) => nowMs - this.#sinceMs.get(changeOf(alert))!;
-    const lasting = alerts.filter((alert) => ageOf(alert) >= afterMs);
+    const graceOf = (alert: Alert) => current.get(identityOf(alert))?.[0].graceMs ?? 0;
+    const lasting = alerts.filter((alert) => ageOf(alert) >= Math.max(afterMs, graceOf(alert)));
     const likeTold = Map.groupBy(reported, causeOf);
     // Find the alerts to hold back for batching. A new problem is held back only if a similar problem was
     // already reported for another subject. A recovery is held back only if other subjects still have that

@@ -10,6 +10,8 @@ import { Receiver } from "./testing.ts";
 import { type Finding, identityOf } from "../check/core/finding.ts";
 import type { Assessment } from "../check/list/finding_list.ts";
 import { MAX_ALERT_LINES, MAX_TEXT_LENGTH, type Payload, payloadOf, post } from "./webhook.ts";
+import { BACKUP_GRACE_MS, lateBackups } from "../check/core/backup_findings.ts";
+import { Scene } from "../check/core/testing.ts";
 
 const answers = {
   running: { state: "down", text: "shop/db is down." },
@@ -239,4 +241,22 @@ Deno.test("one cause is one line, and those that it hits later make few messages
   assert.deepEqual([pass([...all("efg"), other]), pass(all("g"))], [[], ["RESOLVED backup x"]]);
   assert.deepEqual(pass(all("g"), BATCH_MS), ["RESOLVED backup a, b, c and 3 more"]);
   assert.deepEqual([pass([]), pass([], BATCH_MS)], [["RESOLVED backup g"], []]);
+});
+
+Deno.test("a backup that fails during a reboot sends no alert, unless it keeps failing or is overdue", () => {
+  const scene = new Scene(3);
+  const { state } = scene.run("shop/db.1", { backup: {} }, { volumes: [scene.volume("shop")] });
+  state.backupProblem = 'its backups are on "n2", which cannot be reached';
+  /** Returns how many alerts are due after the backup has been failing for `failingMs`. */
+  const alertsAfter = (failingMs: number, { ageMs }: { ageMs: number }) => {
+    const plan = new AlertPlan();
+    state.backupAtMs = BigInt(scene.nowMs - ageMs);
+    const assessment = { findings: lateBackups(scene), isOver: () => true };
+    assert.equal(assessment.findings.length, 1, "check reports the failure at once");
+    plan.due(assessment, { reported: [], afterMs: 60_000, nowMs: 0 });
+    return plan.due(assessment, { reported: [], afterMs: 60_000, nowMs: failingMs }).length;
+  };
+  assert.equal(alertsAfter(BACKUP_GRACE_MS - 1, { ageMs: 60_000 }), 0);
+  assert.equal(alertsAfter(BACKUP_GRACE_MS, { ageMs: 60_000 }), 1);
+  assert.equal(alertsAfter(60_000, { ageMs: 3_600_000 }), 1);
 });

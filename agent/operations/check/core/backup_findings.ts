@@ -6,6 +6,11 @@ import { backupCommand, durationText, type Snapshot, type WorkloadInfo } from ".
 
 /** Number of backup intervals without a backup after which the backup counts as late. */
 const LATE_INTERVALS = 2;
+/**
+ * How long the webhook leaves a failed backup to its retries, in milliseconds. A backup fails while a node that it
+ * needs reboots, and the retries follow after 1, 3, 7 and 15 minutes.
+ */
+export const BACKUP_GRACE_MS = 1_200_000;
 
 /** Returns the health check's results for the workloads on live nodes whose backups are late or failing. */
 export function lateBackups({ nowMs, nodes, workloads, headcount, offsite }: Snapshot): Finding[] {
@@ -28,6 +33,7 @@ export function lateBackups({ nowMs, nodes, workloads, headcount, offsite }: Sna
       status: "warning",
       topic: "backup",
       subject: name,
+      graceMs: graceOf(state.backupAtMs === 0n ? 0 : ageMs - everyMs),
       ...backupWording(lateness, { problem: state.backupProblem }),
       remedy: backupRemedy(`"${command}"`, state.backupProblem),
       summary: {
@@ -41,6 +47,11 @@ export function lateBackups({ nowMs, nodes, workloads, headcount, offsite }: Sna
         .map(({ id }) => id),
     }];
   });
+}
+
+/** Returns the {@linkcode Finding.graceMs} for a backup that has been due for `overdueMs`. */
+function graceOf(overdueMs: number): number | undefined {
+  return overdueMs <= BACKUP_GRACE_MS ? BACKUP_GRACE_MS : undefined;
 }
 
 function backupWording(lateness: string, { problem, where = "" }: { problem: string; where?: string }) {
@@ -78,6 +89,7 @@ export function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
     status: "warning",
     topic: "offsite",
     subject: "cluster",
+    graceMs: graceOf(completeAtMs === undefined ? Infinity : nowMs - completeAtMs - everyMs),
     ...backupWording(`${age}, and one is due every ${durationText(everyMs)}`, { problem, where: " offsite" }),
     remedy: backupRemedy(`"hypercore backup offsite backup"`, problem),
   }];

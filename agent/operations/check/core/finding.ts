@@ -21,6 +21,8 @@ export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "tex
    * those probes, in milliseconds since the Unix epoch.
    */
   probedAtMs?: number;
+  /** How long the problem must last before the webhook reports it, in milliseconds, because it often ends by itself. */
+  graceMs?: number;
   /** The beginning of `text` that states the problem, if an explanation follows. */
   claim?: string;
   commands?: string[];
