@@ -8,6 +8,7 @@ import type { RequiredImages } from "../storage/images/image_garbage.ts";
 import type { NodeContext } from "../subsystem.ts";
 import { AppStore } from "./store/app_store.ts";
 import { requiredImages, secretUsers } from "./in_use.ts";
+import { ServiceSchedules } from "./store/service_schedules.ts";
 
 /**
  * The stored applications, schedules and pools. Lower subsystems read them too, so they are opened before those
@@ -30,7 +31,7 @@ export async function openDesiredState(
   { dir, records }: Member,
 ): Promise<DesiredState> {
   const apps = new AppStore(records, log);
-  const schedules = new ScheduleRecords(records);
+  const schedules = new ScheduleRecords(records, new ServiceSchedules(apps));
   const pools = new PoolRecords(records);
   return {
     apps,

@@ -66,6 +66,7 @@ export interface Apps extends Feature {
   imageUpdates: ImageUpdates;
   storedCopies: StoredCopies;
   currentFiles: ServiceParts["currentFiles"];
+  jobs: ServiceParts["jobs"];
   reportState: ReportState;
   /** Removes a deployment, as `AppService.Remove` does. */
   remove: ServiceImpl<typeof AppService>["remove"];
@@ -76,7 +77,7 @@ export function openApps(node: NodeContext, options: AppsOptions): Apps {
   const shared = openParts(node, options);
   const parts = { ...shared, ...openController(node, { ...options, parts: shared }) };
   const backups = openBackups(node, { ...options, parts });
-  const { service, storedCopies, currentFiles, clientApis, peerApis } = openService(node, {
+  const { service, jobs, storedCopies, currentFiles, clientApis, peerApis } = openService(node, {
     ...options,
     parts: { ...parts, ...backups },
   });
@@ -99,6 +100,7 @@ export function openApps(node: NodeContext, options: AppsOptions): Apps {
     imageUpdates: parts.imageUpdates,
     storedCopies,
     currentFiles,
+    jobs,
     reportState: replicaReports(parts),
     remove: service.remove,
     clientApis,

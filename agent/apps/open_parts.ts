@@ -33,6 +33,8 @@ export interface AppsOptions {
   images: Images;
   portAccess: AppChangesOptions["portAccess"];
   desired: DesiredState;
+  /** Returns the current time for schedules, in milliseconds since the epoch. */
+  scheduleClock: () => number;
   cluster: ClusterSubsystem;
   workloads: WorkloadsSubsystem;
   storage: StorageSubsystem;

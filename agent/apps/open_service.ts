@@ -27,6 +27,7 @@ import { StoredCopies } from "./stored_copies/stored_copies.ts";
 /** The services through which clients and other nodes reach applications. */
 export interface ServiceParts extends Pick<Feature, "clientApis" | "peerApis"> {
   storedCopies: StoredCopies;
+  jobs: ServiceJobs;
   currentFiles: WorkloadApps["currentFiles"];
   service: ServiceImpl<typeof AppService>;
 }
@@ -61,6 +62,27 @@ export function openService(
     locks,
     appLocks,
     volumeRecords,
+  });
+  const jobs = new ServiceJobs({
+    nodeName,
+    dataGuard,
+    volumeRecords,
+    volumes,
+    locks: appLocks,
+    nodeId,
+    calls: workloadCalls,
+    store,
+    core,
+    states,
+    placer,
+    limits,
+    imageChoice,
+    dataHistory,
+    dataImages,
+    scheduleClock: options.scheduleClock,
+    leftVolumes,
+    workloadSecrets,
+    newId,
   });
   const service = appService({
     ...edits,
@@ -99,25 +121,8 @@ export function openService(
       calls: workloadCalls,
       newId,
     }),
-    jobs: new ServiceJobs({
-      nodeName,
-      dataGuard,
-      volumeRecords,
-      volumes,
-      locks: appLocks,
-      nodeId,
-      calls: workloadCalls,
-      store,
-      core,
-      states,
-      placer,
-      limits,
-      imageChoice,
-      dataHistory,
-      leftVolumes,
-      workloadSecrets,
-      newId,
-    }),
+    jobs,
+    scheduleStops: { schedules: options.desired.schedules, core, calls: workloadCalls },
     rollouts,
     copies: {
       nodeId,
@@ -145,6 +150,7 @@ export function openService(
     appFields: api.fields,
   });
   return {
+    jobs,
     storedCopies,
     currentFiles: (workload) => currentFiles(workload, copies),
     service,

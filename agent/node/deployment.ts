@@ -4,6 +4,7 @@ import type { DesiredState } from "../apps/desired_state.ts";
 import { checkBorrowing } from "../apps/inventory/borrowed_volumes.ts";
 import { requireCompleteVolumes } from "../apps/managed_directories/app_directories.ts";
 import { type Apps, openApps } from "../apps/mod.ts";
+import { releasedDigest } from "../apps/versions/released_builds.ts";
 import { type Calls, openCalls } from "../calls/mod.ts";
 import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
 import type { PortAccessRecorder } from "../network/ports/access/recorder.ts";
@@ -66,6 +67,8 @@ export function openDeployment(
     ...options,
     scheduling,
     stop: (id) => calls.workloads.stop(id),
+    runService: (schedule, call) => apps.jobs.runScheduled(schedule, call),
+    releasedDigest: (request) => releasedDigest(request, stored.store),
     checkBorrowing: (run, asked) =>
       checkBorrowing(run, { ...stored, ...asked, core, nodeId: node.nodeId, manager, network }),
   });

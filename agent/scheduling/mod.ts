@@ -36,6 +36,8 @@ import { openPlacement, type Placement, type PlacementOptions } from "./placemen
 import type { PoolRecords } from "./pools/pool_records.ts";
 import { openPoolService } from "./pools/pool_service.ts";
 import { openWorkers, type WorkersOptions } from "./workers/mod.ts";
+import { cannot } from "../../runtime/lib/errors.ts";
+import { checkPinnedImage } from "../spec/host/host_privileges.ts";
 
 /** What scheduling reads from the stored applications. */
 type StoredApps =
@@ -200,13 +202,15 @@ export function openScheduling(
   return { workers, transfers, placement, moves, failback };
 }
 
-export interface CronOptions extends Pick<SchedulesOptions, "stop" | "scheduleClock"> {
+export interface CronOptions extends Pick<SchedulesOptions, "runService" | "stop" | "scheduleClock"> {
   desired: Pick<SchedulesOptions, "schedules" | "runVotes">;
   images: Images;
   cluster: ClusterSubsystem;
   workloads: WorkloadsSubsystem;
   storage: StorageSubsystem;
   scheduling: SchedulingSubsystem;
+  /** Returns the digest that serves if a request names an application's build, and throws if none does. */
+  releasedDigest(request: VmSpawnRequest): string | undefined;
   /** Throws if a run may not mount the volumes of others. Returns those to which it may write. */
   checkBorrowing(
     run: VmSpawnRequest,
@@ -225,10 +229,21 @@ export function openCron({ config, nodeId, stack, log }: NodeContext, options: C
     runVotes,
     cluster,
     network: cluster.network,
-    spawn: (request, options) => placer.spawn(request, { ...options, isScheduled: true }),
+    spawn(request, call) {
+      const imageDigest = request.imageDigest || (options.releasedDigest(request) ?? "");
+      // A run with host privileges must not get a digest that its creator has not chosen.
+      checkPinnedImage(request);
+      return placer.spawn({ ...request, imageDigest }, { ...call, isScheduled: true });
+    },
+    runService: options.runService,
     async pinIfPrivileged(request, signal) {
       await requireTrustedImage(request, { images, imageRecords });
-      return await pinIfPrivileged(request, { images, imageRecords, signal });
+      const pinned = await pinIfPrivileged(request, { images, imageRecords, signal });
+      if (pinned === request || [undefined, pinned.imageDigest].includes(options.releasedDigest(request))) {
+        return pinned;
+      }
+      const reason = `the latest build of "${request.imageRef}" is not released; deploy it, or name a digest`;
+      throw cannot("create the schedule", "precondition", reason);
     },
     async checkSharing({ request, spec }, asked) {
       await uniqueness.check({ ...spec, mounts: [] });

@@ -414,3 +414,17 @@ Deno.test("the protocol of a port may be written in capitals", async () => {
     '"53:53/UDP", {target: 54, published: 54, protocol: UDP}, {target: 55, published: 55, protocol: Tcp, app_protocol: HTTP}';
   assert.deepEqual(await read(ports), await read(ports.toLowerCase()));
 });
+
+Deno.test("a service with a schedule is disabled for agents that know no schedules", async () => {
+  const file = (keys: string, more = "") => `services: {job: {image: job, x-hypercore: {${keys}}, ${more}}}`;
+  const { application: { services: [{ schedule, isDisabled }] } } = await readFiles({
+    "compose.yaml": file('schedule: "0 3 * * *", time_zone: Europe/Berlin'),
+  });
+  assert.deepEqual([schedule?.cron, schedule?.timeZone, isDisabled], ["0 3 * * *", "Europe/Berlin", true]);
+  assert.match(await errorOf(file("schedule: nightly")), /schedule.*five fields/);
+  assert.match(await errorOf(file('schedule: "0 0 30 2 *"')), /never due/);
+  assert.match(await errorOf(file('schedule: "@daily", time_zone: Mars')), /time_zone.*such as Europe/);
+  assert.match(await errorOf(file("time_zone: UTC")), /it needs "schedule"/);
+  assert.match(await errorOf(file('schedule: "@daily"', "scale: 2")), /cannot have replicas/);
+  assert.match(await errorOf(file('schedule: "@daily"', "ports: [80]")), /gets no requests/);
+});

@@ -47,7 +47,7 @@ const INSIDE = `
   deploy.rollback_config
   x-hypercore.domains x-hypercore.backup x-hypercore.sticky x-hypercore.response_timeout x-hypercore.idle_timeout
   x-hypercore.sleep_after x-hypercore.shared_folders x-hypercore.provider x-hypercore.routes
-  x-hypercore.excluded_folders
+  x-hypercore.excluded_folders x-hypercore.schedule x-hypercore.time_zone
   build.labels build.target build.shm_size build.ulimits build.no_cache_filter build.provenance build.sbom build.extra_hosts
   build.no_cache build.tags build.pull build.platforms
 `.trim().split(/\s+/);

@@ -18,7 +18,7 @@ import { MAX_SECURED_DOMAINS } from "../../agent/network/certificates/domain_rou
 import { MAX_EVENT_FILE_BYTES, MAX_INCIDENTS } from "../../agent/operations/history/core/limits.ts";
 import { MAX_SERVICES as MAX_COUNTED_SERVICES } from "../../agent/proxy/telemetry/service_requests.ts";
 import { MAX_APPLICATIONS, MAX_REVISIONS, MAX_SERVICES } from "../../agent/apps/core/limits.ts";
-import { MAX_SCHEDULES } from "../../agent/scheduling/cron/schedule_service.ts";
+import { MAX_SCHEDULES } from "../../agent/scheduling/cron/schedule_records.ts";
 import { MAX_POOLS } from "../../agent/scheduling/pools/pool_service.ts";
 import { MAX_OUTPUT_BYTES } from "../../agent/calls/exec_sync.ts";
 import { MAX_HOST_PORTS, MAX_POOL_SIZE, MAX_PORTS, MAX_WORKLOADS } from "../../agent/spec/limits.ts";

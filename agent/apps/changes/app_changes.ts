@@ -127,8 +127,19 @@ export class AppChanges {
       const scaled = services.map((service) => {
         const count = counts.get(service.name);
         if (count === undefined) return service;
+        if (service.schedule !== undefined && count > 0) {
+          const reason =
+            `"${service.name}" has a schedule instead of replicas; "hypercore run" starts it now`;
+          throw cannot(action, "invalid", reason);
+        }
         const { declaredReplicas = service.replicas ?? 0 } = service;
-        return { ...service, replicas: count, declaredReplicas, isDisabled: count === 0 };
+        return {
+          ...service,
+          schedule: undefined,
+          replicas: count,
+          declaredReplicas,
+          isDisabled: count === 0,
+        };
       });
       checkApplication({ name, services: scaled, contents: [] }, action);
       const text = Object.entries(replicas).map(([service, count]) => `${service}=${count}`).join(" ");

@@ -26,6 +26,7 @@ import { protectedImageVolumes } from "./image_volumes.ts";
 import { requireSharedImageVolumes } from "./volumes_from.ts";
 import { downtimeWarnings } from "./downtime.ts";
 import { requireBackupsFit, requirePartialStorable, requireStorable } from "./revision_limits.ts";
+import { requireSchedulesFit } from "./schedule_limits.ts";
 
 type LeftGroups = ReturnType<LeftVolumes["find"]>;
 
@@ -64,6 +65,14 @@ export class ChangeApplier {
       const started = options.isRepair ? [] : startedServices(draft);
       const demand = { owner: name, services: revision.services, started, action: options.action };
       limits.check(demand);
+      if (!options.isRepair) {
+        requireSchedulesFit(name, revision.services, {
+          ...options,
+          store,
+          core,
+          scope: options.client?.scope,
+        });
+      }
       if (!options.isRepair) await this.#checkVolumes(draft, options);
       const left = options.isRepair ? [] : leftVolumes.find(name, revision.services, options.action);
       this.#checkServiceGroups(draft, { left, action: options.action });

@@ -36,6 +36,7 @@ import { requireTranslatedRoutes } from "./translated_routes.ts";
 import { withDeployedLabelPlaces } from "./label_places.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import { excerpt } from "../../../runtime/lib/text.ts";
+import { withStoredSchedule } from "../validation/schedules.ts";
 
 /** Number of characters of a commit's subject that a revision keeps. */
 const MAX_SUBJECT_LENGTH = 200;
@@ -84,7 +85,7 @@ export class Deployer {
     const action = `deploy "${name.slice(0, 64)}"`;
     const declared = { ...application, services: application.services.map(withRoutingVariables) };
     const services = checkApplication(declared, action).map((service) => ({
-      ...withTakenImage(service, options.takeOver),
+      ...withStoredSchedule(withTakenImage(service, options.takeOver)),
       declaredBackup: service.template.backup,
       declaredCopies: service.template.volumeCopies,
       declaredMinCopies: undefined,

@@ -12,6 +12,7 @@ import { runsOnce } from "../../spec/restart_policy.ts";
 import { applicationAddresses } from "../core/addresses.ts";
 import { sharesMounts } from "../core/start_plan.ts";
 import { isStoppedInPlace, type Observed } from "../core/problems.ts";
+import { isActive } from "../core/releases.ts";
 
 /** The result of merging the services from the Compose files into an application's deployed services. */
 export interface Merged {
@@ -24,7 +25,7 @@ export interface Merged {
 
 /**
  * Merges the `declared` services that are named in `chosen` into the `deployed` services. An orphaned service
- * without replicas is dropped.
+ * without replicas or a schedule is dropped.
  */
 export function mergeServices(
   declared: readonly Service[],
@@ -35,13 +36,15 @@ export function mergeServices(
   },
 ): Merged {
   const known = new Set([...declared.map(({ name }) => name), ...merge.inactiveServices]);
-  const others = deployed.filter(({ name, isDisabled }) =>
-    !chosen.includes(name) && (known.has(name) || !(merge.removesOrphans || isDisabled))
+  const others = deployed.filter((each) =>
+    !chosen.includes(each.name) && (known.has(each.name) || (!merge.removesOrphans && isActive(each)))
   );
   const own = declared.filter(({ name }) => chosen.includes(name)).map((service) => {
-    const { name, replicas, declaredReplicas, isDisabled } = service;
-    const existing = deployed.find((each) => merge.keepsExisting && each.name === name && !each.isDisabled);
-    return existing === undefined ? service : { ...existing, replicas, declaredReplicas, isDisabled };
+    const { name, replicas, declaredReplicas, isDisabled, schedule } = service;
+    const existing = deployed.find((each) => merge.keepsExisting && each.name === name && isActive(each));
+    return existing === undefined
+      ? service
+      : { ...existing, replicas, declaredReplicas, isDisabled, schedule };
   });
   const all = [...own, ...others];
   const names = new Set(all.map(({ name }) => name));

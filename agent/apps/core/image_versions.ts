@@ -7,6 +7,7 @@ import type {
   ServiceImage,
   ServiceRelease,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { isActive } from "./releases.ts";
 
 /** Number of hexadecimal digits of an image digest that messages show. */
 const SHORT_DIGEST = 12;
@@ -49,10 +50,10 @@ export function imageNames(a: RunImage, b: RunImage): string[] {
  */
 export function runImages(releases: readonly ServiceRelease[]): RunImage[] {
   const images = new Map<string, RunImage>();
-  for (const { name, template, isDisabled } of releases.map(({ service }) => service)) {
+  for (const { name, template } of releases.map(({ service }) => service).filter(isActive)) {
     const { imageRef, imageDigest } = template;
     const digest = imageDigest || imageRef.split("@").at(1);
-    if (digest && !isDisabled && !images.has(name)) images.set(name, { service: name, imageRef, digest });
+    if (digest && !images.has(name)) images.set(name, { service: name, imageRef, digest });
   }
   return [...images.values()];
 }

@@ -85,13 +85,18 @@ export function partialRevision(
 ): { partial: AppRevision; rollout: AppRollout } {
   const { target, rollout, instances } = situation;
   const serving = situation.serving!;
-  const names = updatedServices(situation, kept);
+  const affected = updatedServices(situation, kept);
+  // A scheduled service keeps its released version, and is held instead, because a run cannot be undone.
+  const isScheduled = (name: string) =>
+    serving.services.some(({ service }) => service.name === name && service.schedule !== undefined) &&
+    !target.services.some(({ service, replicaIds }) => service.name === name && replicaIds.length > 0);
+  const names = new Set(affected.values().filter((name) => !isScheduled(name)));
   const updated = target.services.filter(({ service }) => names.has(service.name))
     .map((release) => keptRelease(release, { situation, kept }));
   const services = withValidDependencies([
     ...updated,
     ...serving.services.filter(({ service }) => !names.has(service.name)),
-  ]);
+  ]).map((release) => affected.has(release.service.name) ? withHeldSchedule(release) : release);
   const partial = {
     ...target,
     services,
@@ -230,6 +235,13 @@ function updatedServices(situation: Situation, kept: readonly DesiredReplica[]):
     }
   }
   return names;
+}
+
+function withHeldSchedule(release: ServiceRelease): ServiceRelease {
+  const { service, service: { schedule } } = release;
+  return schedule
+    ? { ...release, service: { ...service, schedule: { ...schedule, isHeld: true } } }
+    : release;
 }
 
 /** Returns whether two services claim the same domain or port. */

@@ -133,6 +133,10 @@ function settingsOf(service: Service): Record<string, string> {
     if (!isOmitted && !name.startsWith("declared_")) settings[name] = textOf(value);
   }
   if (service.template.backup !== undefined) settings.backup = backupText(service.template.backup);
+  if (service.schedule !== undefined) {
+    const { cron, timeZone, isHeld } = service.schedule;
+    settings.schedule = `${cron} ${timeZone || "UTC"}${isHeld ? " (held by a failed update)" : ""}`;
+  }
   if ("sent_mounts" in settings) {
     settings.sent_mounts = service.sentMounts.map(({ home, source }) => `${home}:${source}`).join(" ");
   }

@@ -114,7 +114,7 @@ export function survivorsOf(
 
 /**
  * Returns whether a release starts replicas that the `earlier` releases do not, either immediately or, for a
- * global service, on nodes that join later.
+ * global service, on nodes that join later. The runs of a scheduled service count too.
  */
 export function startsReplicas(
   { service, replicaIds }: ServiceRelease,
@@ -122,8 +122,13 @@ export function startsReplicas(
 ): boolean {
   const same = earlier.filter((each) => each.service.name === service.name);
   if (replicaIds.some((id) => !same.some((each) => each.replicaIds.includes(id)))) return true;
-  return !service.isDisabled &&
-    !same.some((each) => !each.service.isDisabled && isSameTemplate(each.service, service));
+  return isActive(service) &&
+    !same.some((each) => isActive(each.service) && isSameTemplate(each.service, service));
+}
+
+/** Returns whether a service runs at all: as replicas, or on a schedule. */
+export function isActive({ isDisabled, schedule }: Pick<Service, "isDisabled" | "schedule">): boolean {
+  return !isDisabled || schedule !== undefined;
 }
 
 /**

@@ -1,5 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import {
+  type Job,
   JobSchema,
   type VmSpawnRequest,
   type VmSpawnResponse,
@@ -51,6 +52,10 @@ import type { DataHistory } from "../versions/data_history.ts";
 import { type ScopeLimits, workloadDemand } from "../../scheduling/placement/scope_limits.ts";
 import { checkGrants } from "../changes/app_grants.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
+import type { Schedule } from "../../scheduling/cron/schedule_records.ts";
+import { imageOf, isSameImage, runImages } from "../core/image_versions.ts";
+import { scheduleIdOf } from "../store/service_schedules.ts";
+import type { DataImages } from "../versions/data_images.ts";
 
 export interface ServiceJobsOptions extends AppDirectoriesOptions, Pick<ExternalVolumesOptions, "volumes"> {
   nodeId: string;
@@ -68,11 +73,14 @@ export interface ServiceJobsOptions extends AppDirectoriesOptions, Pick<External
   dataHistory: Pick<DataHistory, "check">;
   leftVolumes: Pick<LeftVolumes, "find" | "bring">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
+  dataImages: Pick<DataImages, "leftStopped">;
+  /** Returns the current time for schedules, in milliseconds since the epoch. */
+  scheduleClock: () => number;
   newId: () => string;
 }
 
 /**
- * Starts the jobs of `run SERVICE`. A job is a workload that has a service's settings and data, but is not
+ * Starts the jobs of `run SERVICE`, and the runs of scheduled services. A job is a workload that has a service's settings and data, but is not
  * one of its replicas.
  */
 export class ServiceJobs {
@@ -90,7 +98,7 @@ export class ServiceJobs {
     application: Application,
     { isTemporary, isDetached, ...options }: ChangeOptions & { isTemporary: boolean; isDetached?: boolean },
   ): Promise<VmSpawnResponse> {
-    const { store, core, states, placer, imageChoice, leftVolumes, workloadSecrets, newId } = this.#options;
+    const { store, imageChoice, workloadSecrets, scheduleClock, newId } = this.#options;
     const { name } = application;
     const action = `run a service of "${name.slice(0, 64)}"`;
     if (application.services.length !== 1) {
@@ -116,8 +124,9 @@ export class ServiceJobs {
     checkTokenSources(application.sources, { client: options.client, action });
     await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
     const guarded = await this.#guard(application, { ...options, action });
+    const scheduled = given.schedule && before.find(({ name, schedule }) => name === given.name && schedule);
     const keyed = withKeyedNames(
-      { ...application, services: guarded.services },
+      { ...application, services: guarded.services.map((each) => withImageOf(scheduled, each)) },
       { application: name, key: contentKeyAfter(revision) },
     );
     const { services: [service], warnings } = await imageChoice.choose(name, {
@@ -142,23 +151,76 @@ export class ServiceJobs {
       before: before.find((each) => each.name === given.name),
       isRecreated: false,
     });
-    const request = jobRequest(asFirstReplica(labelled, releases), {
+    const response = await this.#start(labelled, {
+      ...options,
       id,
-      application: name,
-      isTemporary,
-      isDetached,
-      replicas: core.replicas(name),
+      action,
+      releases,
+      job: create(JobSchema, {
+        attached: !isDetached,
+        temporary: isTemporary,
+        application: name,
+        ...scheduled && { scheduleId: scheduleIdOf(given.name, revision), dueMs: BigInt(scheduleClock()) },
+      }),
     });
-    const demand = { ...workloadDemand(request, action), id, started: [given] };
-    this.#options.limits.check(demand);
-    const release = create(ServiceReleaseSchema, { service: mirrored, replicaIds: [id] });
-    for (const group of leftVolumes.find(name, [release], action)) {
-      await leftVolumes.bring(group, { ...options, action });
+    return { ...response, warnings: [...guarded.warnings, ...warnings, ...response.warnings] };
+  }
+
+  /** Starts a run of a scheduled service from the serving revision. Throws `precondition` if its image would need consent. */
+  async runScheduled(
+    { id: scheduleId, owner }: Schedule,
+    { dueMs, ...options }: ChangeOptions & { dueMs: number },
+  ): Promise<void> {
+    const { store, dataImages, newId } = this.#options;
+    const { application, service: name } = owner!;
+    const action = `run "${application}/${name}"`;
+    const releases =
+      store.revisions.get(application, store.rollout(application)?.value.serving ?? "")?.services ?? [];
+    const service = releases.find(({ service }) => service.name === name && service.schedule)?.service;
+    if (service === undefined) throw cannot(action, "precondition", "it no longer has a schedule");
+    const isServing = runImages(releases.filter(({ replicaIds }) => replicaIds.length > 0))
+      .some((image) => isSameImage(image, imageOf(name, service.template)));
+    if (service.schedule!.isHeld && !isServing) {
+      const reason = "a failed update may have changed its data; deploy or roll back the application";
+      throw cannot(action, "precondition", reason);
     }
-    await using _reserved = await this.#options.limits.reserve(demand, options.signal);
+    if (dataImages.leftStopped(application).length > 0) {
+      const reason = "the restored backup was made with other images; deploy or start the application";
+      throw cannot(action, "precondition", reason);
+    }
+    checkGrants(service.template, { store, application });
+    await requireExternalVolumes([service], { ...this.#options, action });
+    const job = create(JobSchema, { application, scheduleId, dueMs: BigInt(dueMs) });
+    await this.#start(service, { ...options, id: newId(), action, releases, job });
+  }
+
+  /** Starts a job of a service within the limits of its scope. `releases` are the services of the serving revision. */
+  async #start(
+    service: Service,
+    { id, job, releases, ...options }: ChangeOptions & {
+      id: string;
+      job: Job;
+      releases: readonly ServiceRelease[];
+      action: string;
+    },
+  ): Promise<VmSpawnResponse> {
+    const { core, states, placer, limits, leftVolumes } = this.#options;
+    const { application } = job;
+    const request = jobRequest(asFirstReplica(service, releases), {
+      id,
+      job,
+      replicas: core.replicas(application),
+    });
+    const demand = { ...workloadDemand(request, options.action), id, started: [service] };
+    limits.check(demand);
+    const release = create(ServiceReleaseSchema, { service, replicaIds: [id] });
+    for (const group of leftVolumes.find(application, [release], options.action)) {
+      await leftVolumes.bring(group, options);
+    }
+    await using _reserved = await limits.reserve(demand, options.signal);
     const { nodeId, response } = await placer.place(request, { ...options, id });
     if (nodeId !== this.#options.nodeId) await states.catchUp(nodeId);
-    return { ...response, warnings: [...guarded.warnings, ...warnings, ...response.warnings] };
+    return response;
   }
 
   /**
@@ -204,6 +266,12 @@ export class ServiceJobs {
   }
 }
 
+/** Returns a service with the image of its `deployed` version, if there is one. */
+function withImageOf(deployed: Service | undefined, service: Service): Service {
+  const { imageRef, imageDigest } = (deployed ?? service).template;
+  return { ...service, template: { ...service.template, imageRef, imageDigest } };
+}
+
 /**
  * Returns a service with its template filled in as for the service's first replica. The template then names
  * the network namespace to join and, for a global service, the first replica's node and volumes.
@@ -220,13 +288,7 @@ function asFirstReplica(service: Service, releases: readonly ServiceRelease[]): 
  */
 function jobRequest(
   service: Service,
-  { id, application, isTemporary, isDetached, replicas }: {
-    id: string;
-    application: string;
-    isTemporary: boolean;
-    isDetached?: boolean;
-    replicas: readonly ListedInstance[];
-  },
+  { id, job, replicas }: { id: string; job: Job; replicas: readonly ListedInstance[] },
 ): VmSpawnRequest {
   const template = service.template;
   const sharer = replicas.find(({ workload }) =>
@@ -234,8 +296,8 @@ function jobRequest(
   );
   return {
     ...requireNoExpiryTime(template),
-    name: jobName({ application, service: service.name }, id),
-    job: create(JobSchema, { attached: !isDetached, temporary: isTemporary, application }),
+    name: jobName({ application: job.application, service: service.name }, id),
+    job,
     node: template.node || (sharer?.nodeId ?? ""),
     restart: "no",
     ports: {},

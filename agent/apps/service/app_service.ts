@@ -44,6 +44,7 @@ import {
   type RolloutSources,
 } from "../rollout/rollout_stream.ts";
 import type { ServiceJobs } from "../lifecycle/service_jobs.ts";
+import { type ScheduleStopsOptions, switchSchedules } from "../lifecycle/schedule_stops.ts";
 import type { ReplicaStops } from "../lifecycle/replica_stops.ts";
 import { changeGrants, type GrantsContext } from "../changes/app_grants.ts";
 import type { AppStore } from "../store/app_store.ts";
@@ -84,6 +85,7 @@ export interface AppServiceOptions extends Pick<RestartsOptions, "storeBeforeSta
   sources: SourceChangesOptions;
   grants: GrantsContext;
   jobs: ServiceJobs;
+  scheduleStops: ScheduleStopsOptions;
   originCopies: OriginCopies;
   copies: FirstCopiesOptions;
 }
@@ -93,7 +95,7 @@ export interface AppServiceOptions extends Pick<RestartsOptions, "storeBeforeSta
  * nodes.
  */
 export function appService(options: AppServiceOptions): ServiceImpl<typeof AppService> {
-  const { changes, adoption, states, homes, backups, rollouts, replicaStops, jobs } = options;
+  const { changes, adoption, states, homes, backups, rollouts, replicaStops, scheduleStops, jobs } = options;
   const replicasOf = (
     name: string,
   ) => [...options.core.replicas(name), ...options.core.removedReplicas(name)];
@@ -108,13 +110,23 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     context: HandlerContext,
     { named, merge }: Pick<Following, "named" | "merge"> = {},
   ) => {
-    const starts = replicaStops.start(name, {
-      ...optionsOf(context),
-      revision: change.revision,
-      services: servicesToStart(change.plan, named),
-      skipsDependencies: merge !== undefined,
+    async function* starts() {
+      const services = servicesToStart(change.plan, named);
+      yield* replicaStops.start(name, {
+        ...optionsOf(context),
+        revision: change.revision,
+        services,
+        skipsDependencies: merge !== undefined,
+      });
+      if (services.length > 0) yield* switchSchedules(name, { ...scheduleStops, services, isStopped: false });
+    }
+    return followRollout(name, change, {
+      sources: rollouts,
+      starts: starts(),
+      named,
+      merge,
+      signal: context.signal,
     });
-    return followRollout(name, change, { sources: rollouts, starts, named, merge, signal: context.signal });
   };
   return {
     async *deploy(
@@ -253,16 +265,32 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       });
       yield* confirm(follow(application, change, context), removed, context);
     },
-    restart({ application, service, furtherServices, graceMs }, context) {
+    async *restart({ application, service, furtherServices, graceMs }, context) {
       const services = [service, ...furtherServices].filter((name) => name !== "");
-      return options.restarts.restart(application, { ...optionsOf(context), services, graceMs });
+      for await (
+        const message of options.restarts.restart(application, { ...optionsOf(context), services, graceMs })
+      ) {
+        if (message.event.case === "outcome" && !message.event.value.problem) {
+          yield* switchSchedules(application, { ...scheduleStops, services, isStopped: false });
+        }
+        yield message;
+      }
     },
     async changeSources(request, context) {
       await changeSources(request, { ...options.sources, ...optionsOf(context) });
       return {};
     },
-    stop: ({ application, services, graceMs }, context) =>
-      replicaStops.stop(application, { ...optionsOf(context), services, graceMs }),
+    async *stop({ application, services, graceMs }, context) {
+      // Check first, so that a rejected command stops no schedule.
+      replicaStops.planStop(application, services);
+      yield* switchSchedules(application, {
+        ...scheduleStops,
+        by: clientName(context),
+        services,
+        isStopped: true,
+      });
+      yield* replicaStops.stop(application, { ...optionsOf(context), services, graceMs });
+    },
     async *start({ application, services, reruns, areDependencies }, context) {
       const warnings = await options.storeBeforeStart({ application, services });
       const change = await changes.revive(application, services, {

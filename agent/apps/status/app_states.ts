@@ -167,6 +167,7 @@ export class AppStates {
       stopped: replicaIds.filter((id) => isStoppedInPlace(id, observed)).length,
       sleeping: replicaIds.filter((id) => instances.get(id)?.workload.status === "sleeping").length,
       workloadIds: replicaIds,
+      schedule: service.schedule?.cron,
       hasPrivateUrl: this.#options.urls.isPrivate(application, service),
       volumes: Object.fromEntries([
         ...primaries.map(({ name, nodeName }) => [name, nodeName]),

@@ -152,6 +152,11 @@ export class AppStore extends AppRecords
     return rollout.phase === "rolling" || numberOf(rollout.revision) < numberOf(revision);
   }
 
+  /** Number of the schedules that belong to no service. */
+  get standaloneSchedules(): number {
+    return this.#records.list("schedule/").length;
+  }
+
   /** Whether any application is being rolled out. */
   get hasRollout(): boolean {
     return this.names.values().some((name) =>

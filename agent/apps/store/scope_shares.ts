@@ -26,7 +26,7 @@ import { MAX_APPLICATIONS } from "../core/limits.ts";
 import { APP } from "./keys.ts";
 
 /** A failing update can triple the revisions of an application, so a larger share could fill their quota. */
-const SHARE = 1 / 4;
+export const SHARE = 1 / 4;
 
 const GROUPS = {
   applications: groupOf("applications", { prefixes: [APP], size: MAX_APPLICATIONS }),

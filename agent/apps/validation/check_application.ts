@@ -20,6 +20,7 @@ import { takeOverProblem } from "./take_over.ts";
 import { imagesOf } from "../../spec/mounted_images.ts";
 import { fieldProblem, invalid } from "../../spec/invalid.ts";
 import { specOf } from "../core/addresses.ts";
+import { checkSchedule } from "./schedules.ts";
 
 const SERVICE_NAME = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/;
 const CONDITIONS = ["started", "healthy", "completed"];
@@ -57,6 +58,7 @@ export function checkApplication(
   for (const service of services) {
     try {
       checkService(service, names);
+      checkSchedule(service, services);
       checkNetworkOwner(service, services);
       if (service.isGlobal) checkGlobal(service, services);
       checkPullPolicy(service.pullPolicy);

@@ -114,7 +114,9 @@ export class DataHistory {
     const isLeftByRestore = (id: string) =>
       Object.hasOwn(stopped, id) && (instances.get(id)?.generation ?? 0n) <= stopped[id];
     const active = (releases: readonly ServiceRelease[]) =>
-      releases.filter(({ replicaIds }) => !replicaIds.every(isLeftByRestore));
+      releases.filter(({ service, replicaIds }) =>
+        service.schedule?.isHeld === false || !replicaIds.every(isLeftByRestore)
+      );
     const serving = active(store.revisions.get(application, key)?.services ?? []);
     const started = active(store.desiredReleases(application)).filter(({ service, replicaIds }) => {
       const { name, template } = service;

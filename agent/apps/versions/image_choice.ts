@@ -5,7 +5,7 @@ import { isAdmin, type Principal } from "../../rpc/principal.ts";
 import { needsAdmin } from "../../spec/host/host_privileges.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
 import type { Images } from "../../storage/images/images.ts";
-import { distrustOf, pinIfPrivileged } from "../../storage/images/privileged_images.ts";
+import { digestOf, distrustOf, pinIfPrivileged } from "../../storage/images/privileged_images.ts";
 import {
   isPullDue,
   keptDigest,
@@ -18,6 +18,7 @@ import {
 } from "../core/image_versions.ts";
 import type { ImageVersionRecords } from "./image_version_records.ts";
 import { LoadedImageChoice, type LoadedImages, type LoadedRequest } from "./loaded_image_choice.ts";
+import { isActive } from "../core/releases.ts";
 
 export interface ImageChoiceOptions {
   versions: ImageVersionRecords;
@@ -97,6 +98,10 @@ export class ImageChoice {
       // yet.
       if (request.isDryRun) return { ...service, template: chosen };
       await this.#requireTrusted({ ...service, template: chosen }, request);
+      // No replica resolves the tag of a scheduled service, whose runs must not follow a later push.
+      if (service.schedule !== undefined) {
+        chosen.imageDigest ||= await digestOf(imageRef, { images, imageRecords, signal });
+      }
       const pinned = await pinIfPrivileged(chosen, { images, imageRecords, signal }).catch(
         (error) => {
           if (!service.isDisabled || signal?.aborted || !(error instanceof RuntimeError)) throw error;
@@ -238,7 +243,7 @@ function requirePull(
 ): void {
   const { imageRef, imageDigest } = service.template;
   const reason = failures.get(imageRef);
-  if (reason === undefined || imageDigest !== "" || service.isDisabled) return;
+  if (reason === undefined || imageDigest !== "" || !isActive(service)) return;
   const kept = keptDigest(service, { before, known });
   if (updated !== undefined && kept === "") return;
   const remedy = updated === undefined

@@ -7,6 +7,7 @@ import type { ImageRecords, NamedImage } from "../../storage/images/image_record
 import { keptDigest } from "../core/image_versions.ts";
 import { ignoreFullQuota } from "./image_version_records.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
+import { isActive } from "../core/releases.ts";
 
 /** The records of the images that clients have built or loaded. */
 export type LoadedImages = Pick<ImageRecords, "get" | "resolve" | "list" | "put">;
@@ -49,7 +50,7 @@ export class LoadedImageChoice {
     { deployed, isAdmin, by }: OnBehalf & { deployed: readonly Service[]; isAdmin: boolean },
   ): Record<string, string> {
     const digests = new Map(
-      deployed.filter(({ isDisabled }) => !isDisabled).map((
+      deployed.filter(isActive).map((
         { template },
       ) => [template.imageRef, template.imageDigest]),
     );

@@ -38,7 +38,7 @@ Deno.test("the check of a thousand nodes does bounded work, and says what it has
     core: { list: () => [] },
     settings: { differing: () => new Map() },
     certificates: { statuses: () => [] },
-    schedules: { list: () => [] },
+    schedules: { all: () => [] },
     pools: { list: () => [] },
     unconfirmed: { list: () => [] },
     records: { list: () => [], read: () => undefined },

@@ -5,8 +5,7 @@ import type { RecordStore } from "../../cluster/records/records.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { AppStore } from "../../apps/store/app_store.ts";
 import { MAX_APPLICATIONS } from "../../apps/core/limits.ts";
-import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
-import { MAX_SCHEDULES } from "../../scheduling/cron/schedule_service.ts";
+import { MAX_SCHEDULES, type ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
 import type { LimitUse } from "../../spec/limits.ts";
 import { SECRET_PREFIX } from "../../spec/secrets.ts";
 import type { CopyFiles } from "../../storage/mirrors/copy_files.ts";
@@ -20,7 +19,7 @@ export interface LimitSources {
   copyFiles: Pick<CopyFiles, "portUse">;
   scopeDisks: Pick<ScopeDisks, "limitUses">;
   apps: Pick<AppStore, "names">;
-  schedules: Pick<ScheduleRecords, "list">;
+  schedules: Pick<ScheduleRecords, "all">;
   records: Pick<RecordStore, "list">;
 }
 
@@ -42,6 +41,6 @@ export async function limitUses(sources: LimitSources): Promise<LimitUse[]> {
     ...await sources.scopeDisks.limitUses(),
     counted("applications", apps.names.size, MAX_APPLICATIONS),
     counted("secrets", records.list(SECRET_PREFIX).length, MAX_SECRETS),
-    counted("schedules", schedules.list().length, MAX_SCHEDULES),
+    counted("schedules", schedules.all().length, MAX_SCHEDULES),
   ];
 }

@@ -96,7 +96,7 @@ export interface RuleSources {
   core: Pick<ClusterCore, "list" | "nodes">;
   settings: Pick<Settings, "differing">;
   certificates: Pick<Certificates, "statuses">;
-  schedules: Pick<ScheduleRecords, "list" | "lastRun">;
+  schedules: Pick<ScheduleRecords, "all" | "lastRun">;
   pools: Pick<PoolRecords, "list">;
   unconfirmed: Pick<UnconfirmedRecords, "list">;
   records: Pick<Records, "list" | "read">;
@@ -145,6 +145,7 @@ export const RULES: readonly Rule[] = [
   { find: ({ snapshot }) => volumeFindings(snapshot), scopes: CLUSTER_WIDE },
   { find: ({ snapshot }) => spareFindings(snapshot), scopes: CLUSTER_WIDE },
   { find: ({ sources }) => scheduleFindings(sources.schedules, sources.core.list()), scopes: CLUSTER_WIDE },
+  { find: ownSchedules, scopes: ["application"] },
   { find: ({ sources }) => poolFindings(sources.pools, sources.core), scopes: CLUSTER_WIDE },
   { find: ({ sources }) => quarantineFindings(sources.unconfirmed.list()), scopes: CLUSTER_WIDE },
   { find: ({ snapshot, domains = [] }) => ingressFindings(snapshot, domains), scopes: CLUSTER_WIDE },
@@ -211,6 +212,12 @@ function homeNodes({ name, sources: { homes, appHomes } }: Facts): Finding[] {
       (former) => formerHomeNodeFinding(former, appHomes.checkoutCommand(former.application)),
     ),
   ];
+}
+
+function ownSchedules({ name, sources }: Facts): Finding[] {
+  return scheduleFindings(sources.schedules, sources.core.list()).filter(({ subject }) =>
+    subject.startsWith(`${name}/`)
+  );
 }
 
 function renewals({ name, snapshot, sources }: Facts): Finding[] {

@@ -5,7 +5,7 @@ import { MAX_SECRETS } from "../../cluster/secrets/secret_records.ts";
 import { MAX_API_TOKENS, TOKEN_PREFIX } from "../../cluster/secrets/token_records.ts";
 import { MAX_SECURED_DOMAINS } from "../../network/certificates/domain_routes.ts";
 import { MAX_APPLICATIONS } from "../../apps/core/limits.ts";
-import { MAX_SCHEDULES } from "../../scheduling/cron/schedule_service.ts";
+import { MAX_SCHEDULES } from "../../scheduling/cron/schedule_records.ts";
 import type { LimitUse } from "../../spec/limits.ts";
 import { POOL_PREFIX } from "../../scheduling/pools/pool_records.ts";
 import { MAX_POOLS } from "../../scheduling/pools/pool_service.ts";

@@ -86,7 +86,7 @@ class Cluster {
     return fake<LogsOptions>({
       nodeId: "self",
       core: core as never,
-      schedules: { find: () => undefined },
+      schedules: { find: () => undefined, ofServices: () => [] },
       manager: { async *watch() {} },
       enrolled: { everyone: [], isDenied: () => false },
       apps: {

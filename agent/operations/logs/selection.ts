@@ -84,6 +84,9 @@ export class Selection {
         selection.#applications.set(application, apps.idsOf(application));
       }
     }
+    for (const { id, request } of schedules.ofServices()) {
+      if (selection.#matches(request.name)) selection.#schedules.set(id, request.name);
+    }
     selection.#addRuns();
     return selection;
   }
@@ -190,9 +193,12 @@ export class Selection {
   /** Returns the names of the selected workloads, and of the selected replicas that should run. */
   currentNames(): string[] {
     const replicas = this.applications.flatMap((application) => this.#replicasOf(application));
-    const withoutRuns = [...this.#schedules].filter(([id]) => runsOf(id, this.#options.core).length === 0);
+    // A service's name is always needed, because the names of its runs do not match it.
+    const schedules = [...this.#schedules].filter(([id, name]) =>
+      name.includes("/") || runsOf(id, this.#options.core).length === 0
+    );
     const names = [...this.#workloads.values(), ...replicas].map(({ name }) => name);
-    return [...names, ...withoutRuns.map(([, name]) => name)];
+    return [...names, ...schedules.map(([, name]) => name)];
   }
 
   /**
@@ -219,6 +225,9 @@ export class Selection {
   isOver({ awaitsUpdates = false } = {}): boolean {
     const { apps, core, schedules } = this.#options;
     if (this.#schedules.keys().some((id) => schedules.find(id) !== undefined)) return false;
+    if (schedules.ofServices().some(({ id, isStopped }) => this.#schedules.has(id) && !isStopped)) {
+      return false;
+    }
     const exists = ([name, ids]: [string, readonly string[]]) => {
       const now = apps.idsOf(name);
       const isReplaced = ids.length > 0 && now.length > 0 && !now.some((id) => ids.includes(id));

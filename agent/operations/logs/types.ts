@@ -26,8 +26,10 @@ export interface LogsOptions {
   engine: Pick<ContainerEngine, "logs" | "listLogs" | "removeLogs">;
   manager: Pick<WorkloadManager, "watch">;
   apps: Pick<AppStore, "names" | "record" | "revisions" | "rollout" | "releases" | "idsOf" | "watch">;
-  schedules: ScheduleNames;
   proxy: Pick<Proxy, "takeRequestLog">;
+  schedules: ScheduleNames & {
+    ofServices(): { id: string; request: { name: string }; isStopped?: boolean }[];
+  };
   search: Pick<LogSearch, "locate">;
   local: Pick<LocalWorkloads, "streamLogs">;
   log: Log;

@@ -12,6 +12,7 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { ImageRecords } from "../../storage/images/image_records.ts";
 import type { Images } from "../../storage/images/images.ts";
+import { isActive } from "../../apps/core/releases.ts";
 
 export interface MissingImagesOptions {
   images: Pick<Images, "resolve" | "checkPlatform">;
@@ -49,7 +50,7 @@ export class MissingImages {
     const chosen = await Promise.all(releases.map(async (release) => {
       const service = release.service;
       // A disabled service does not start, so it is no reason to ask.
-      if (service.isDisabled && this.#options.decision !== ImageDecision.CURRENT) return release;
+      if (!isActive(service) && this.#options.decision !== ImageDecision.CURRENT) return release;
       const template = await this.ofWorkload(`${name}/${service.name}`, service.template);
       return template && { ...release, service: { ...service, template } };
     }));

@@ -1,6 +1,6 @@
 /**
  * Scheduled jobs: decides when a job is due, and which node starts it. A schedule is a record
- * (schedule_records.ts). Every node checks the schedules (scheduler.ts), and a majority vote picks the one
+ * (schedule_records.ts), or belongs to a service of an application. Every node checks the schedules (scheduler.ts), and a majority vote picks the one
  * node that starts a run (electors.ts).
  */
 
@@ -33,7 +33,7 @@ export function openRunVotes(dir: string): Promise<RunVotes> {
 }
 
 export interface SchedulesOptions extends
-  Pick<SchedulerOptions, "spawn" | "stop">,
+  Pick<SchedulerOptions, "spawn" | "runService" | "stop">,
   Pick<
     ScheduleServiceOptions,
     "lockName" | "pinIfPrivileged" | "checkSharing" | "workloadSecrets" | "scheduleClock"
@@ -83,6 +83,7 @@ export function openSchedules(options: SchedulesOptions): Feature & { scheduler:
       recordSync,
       core,
       spawn,
+      runService: options.runService,
       stop,
       events,
       scheduleClock,

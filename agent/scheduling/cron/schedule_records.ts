@@ -11,13 +11,18 @@ import { CronTimes } from "./cron_times.ts";
 
 const PREFIX = "schedule/";
 const RUN_PREFIX = "schedule-run/";
+/** Ends the key of the record that says whether a service's schedule is stopped. */
+const STOP_SUFFIX = "/stop";
+
+/** Maximum number of schedules in the cluster, including those of services. */
+export const MAX_SCHEDULES = 256;
 
 /** A job that runs at each due time of a cron expression. */
 export interface Schedule {
   /** Id of the schedule: 12 hexadecimal digits, like the id of a workload. */
   id: string;
   times: CronTimes;
-  /** Creation time, in milliseconds since the epoch. */
+  /** When the schedule was created, or for a service last deployed or started, in milliseconds since the epoch. */
   createdAtMs: number;
   /** Name of the client that created the schedule. Empty if the client has no name. */
   createdBy: string;
@@ -25,6 +30,19 @@ export interface Schedule {
   request: VmSpawnRequest;
   /** The volumes of applications and other workloads to which the runs may write. */
   sharedWrites: string[];
+  /** The service whose schedule this is. Absent for a standalone schedule, as are the following fields. */
+  owner?: { application: string; service: string };
+  /** Why runs are skipped for the moment. */
+  obstacle?: string;
+  isStopped?: boolean;
+}
+
+/** Provides the schedules of services. */
+export interface ScheduleSource {
+  list(): Schedule[];
+  /** False while this node cannot read some revision, so that the list may lack schedules. */
+  readonly isComplete: boolean;
+  watch(changed: () => void): void;
 }
 
 /** Decision to start a scheduled run, or to record it as not started. Times are in milliseconds since the epoch. */
@@ -55,17 +73,50 @@ export class ScheduleRecords {
   /** Cache of decoded schedules, by record. */
   readonly #known = new WeakMap<StoredRecord, Schedule>();
 
-  constructor(records: Pick<Records, "get" | "list" | "put" | "remove" | "open" | "read" | "listen">) {
+  readonly #services?: ScheduleSource;
+
+  constructor(
+    records: Pick<Records, "get" | "list" | "put" | "remove" | "open" | "read" | "listen">,
+    services?: ScheduleSource,
+  ) {
     this.#records = records;
+    this.#services = services;
   }
 
-  /** Returns all schedules, oldest first. */
+  /** Returns the standalone schedules and those of services. */
+  all(): Schedule[] {
+    return [...this.list(), ...this.ofServices()];
+  }
+
+  ofServices(): Schedule[] {
+    return (this.#services?.list() ?? []).map((schedule) => {
+      const { value, atMs = 0 } = this.#records.get(`${RUN_PREFIX}${schedule.id}${STOP_SUFFIX}`) ?? {};
+      const isStopped = value !== undefined && fromBinary(ScheduleRunRecordSchema, value).stopped;
+      return { ...schedule, isStopped, createdAtMs: Math.max(schedule.createdAtMs, atMs) };
+    });
+  }
+
+  /** Stops or starts a service's schedule. The state has its own record, so that no decision about a run overwrites it. */
+  async setStopped(id: string, stopped: boolean): Promise<void> {
+    const value = toBinary(ScheduleRunRecordSchema, create(ScheduleRunRecordSchema, { stopped }));
+    await this.#records.put(`${RUN_PREFIX}${id}${STOP_SUFFIX}`, value);
+  }
+
+  /** Returns the ids of the schedules that no longer exist, but have left records, with the time of each record. */
+  leftovers(): { id: string; atMs: number }[] {
+    if (!this.#services?.isComplete) return [];
+    const ids = new Set(this.#services.list().map(({ id }) => id));
+    return this.#records.list(RUN_PREFIX).map(({ key, atMs }) => ({ id: key.split("/")[1], atMs }))
+      .filter(({ id }) => !ids.has(id) && this.#records.get(`${PREFIX}${id}`) === undefined);
+  }
+
+  /** Returns the standalone schedules, oldest first. */
   list(): Schedule[] {
     return this.#records.list(PREFIX).flatMap((record) => this.#decode(record) ?? [])
       .sort((a, b) => a.createdAtMs - b.createdAtMs || compareTexts(a.id, b.id));
   }
 
-  /** Returns a schedule by id or name. */
+  /** Returns a standalone schedule by id or name. */
   find(idOrName: string): Schedule | undefined {
     return this.list().find(({ id, request }) => id === idOrName || request.name === idOrName);
   }
@@ -85,8 +136,9 @@ export class ScheduleRecords {
   }
 
   async remove(id: string): Promise<void> {
-    await this.#records.remove(`${PREFIX}${id}`);
-    await this.#records.remove(`${RUN_PREFIX}${id}`);
+    for (const key of [`${PREFIX}${id}`, `${RUN_PREFIX}${id}`, `${RUN_PREFIX}${id}${STOP_SUFFIX}`] as const) {
+      if (this.#records.get(key) !== undefined) await this.#records.remove(key);
+    }
   }
 
   /**
@@ -115,8 +167,10 @@ export class ScheduleRecords {
     { changed, settled }: { changed: () => void; settled: (id: string, run: LastRun) => void },
   ): void {
     this.#records.listen(PREFIX, changed);
+    this.#services?.watch(changed);
     this.#records.listen(RUN_PREFIX, (record) => {
-      if (record.value !== undefined) settled(record.key.slice(RUN_PREFIX.length), decodeRun(record));
+      if (record.key.endsWith(STOP_SUFFIX)) changed();
+      else if (record.value !== undefined) settled(record.key.slice(RUN_PREFIX.length), decodeRun(record));
     });
   }
 
@@ -140,6 +194,18 @@ export class ScheduleRecords {
       };
     });
   }
+}
+
+/**
+ * Returns the time up to which a schedule has no runs to start or report. Runs that were due before a service was
+ * deployed or started are not missed, unless a clock that was ahead has dated that event.
+ */
+export function settledUntil(
+  { createdAtMs }: Schedule,
+  { last, nowMs }: { last?: LastRun; nowMs: number },
+): number {
+  if (last === undefined) return createdAtMs;
+  return createdAtMs > nowMs ? last.settledMs : Math.max(last.settledMs, createdAtMs);
 }
 
 function decodeRun({ value, version }: StoredRecord): LastRun {

@@ -7,7 +7,7 @@ import {
 import type { CreateScheduleRequest, ScheduleService } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import { CronTimes } from "./cron_times.ts";
-import type { Schedule, ScheduleRecords } from "./schedule_records.ts";
+import { MAX_SCHEDULES, type Schedule, type ScheduleRecords } from "./schedule_records.ts";
 import { runRequest } from "./scheduler.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { invalid } from "../../spec/invalid.ts";
@@ -17,11 +17,8 @@ import { withListing } from "../../spec/labels.ts";
 import { requireNoExpiryTime } from "../../spec/ttl.ts";
 import { clientName, principalOf } from "../../rpc/principal.ts";
 
-/** Maximum number of schedules in the cluster. */
-export const MAX_SCHEDULES = 256;
-
 export interface ScheduleServiceOptions {
-  schedules: Pick<ScheduleRecords, "list" | "add">;
+  schedules: Pick<ScheduleRecords, "all" | "add">;
   /**
    * Reserves a name for a new scheduled job, until the job's schedule is stored. Throws if the name is taken;
    * see `Uniqueness.lock`.
@@ -76,7 +73,7 @@ async function createSchedule(
     { allowsSharedWrites, signal: context.signal },
   );
   schedule.request = await pinIfPrivileged(request, context.signal);
-  if (schedules.list().length >= MAX_SCHEDULES) {
+  if (schedules.all().length >= MAX_SCHEDULES) {
     const reason = `the limit of ${MAX_SCHEDULES} schedules is reached; remove unused ones`;
     throw cannot("create the schedule", "exhausted", reason);
   }

@@ -3,13 +3,13 @@ import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { CreateScheduleRequestSchema } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
 import { callContext } from "../../../tests/cluster/nodes.ts";
-import type { Schedule } from "./schedule_records.ts";
-import { MAX_SCHEDULES, scheduleService } from "./schedule_service.ts";
+import { MAX_SCHEDULES, type Schedule } from "./schedule_records.ts";
+import { scheduleService } from "./schedule_service.ts";
 
 Deno.test("rule 8: the number of schedules is limited, and requests that cannot be scheduled are refused", async () => {
   const stored: Schedule[] = [];
   const service = scheduleService({
-    schedules: { list: () => stored, add: (schedule) => Promise.resolve(void stored.push(schedule)) },
+    schedules: { all: () => stored, add: (schedule) => Promise.resolve(void stored.push(schedule)) },
     lockName: () => Promise.reject(new Error("not needed without a name")),
     pinIfPrivileged: (request) => Promise.resolve(request),
     checkSharing: () => Promise.resolve([]),

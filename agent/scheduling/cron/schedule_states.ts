@@ -9,12 +9,12 @@ import {
   WorkloadStateSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
-import type { ListedInstance } from "../../cluster/core/reads.ts";
 import { redactRequest } from "../../spec/redaction.ts";
-import type { Schedule, ScheduleRecords } from "./schedule_records.ts";
+import { type Schedule, type ScheduleRecords, settledUntil } from "./schedule_records.ts";
+import { runsOf } from "../../cluster/state/scheduled_runs.ts";
 
 export interface ScheduleStatesOptions {
-  schedules: Pick<ScheduleRecords, "list" | "find" | "lastRun">;
+  schedules: Pick<ScheduleRecords, "all" | "lastRun">;
   core: Pick<ClusterCore, "list">;
   /** Returns the current time, in milliseconds since the epoch. */
   scheduleClock: () => number;
@@ -30,7 +30,7 @@ export class ScheduleStates {
 
   /** Adds all schedules to a list of the cluster's workloads. */
   addTo(workloads: NodesStateResponse): NodesStateResponse {
-    const schedules = this.#options.schedules.list();
+    const schedules = this.#options.schedules.all();
     if (schedules.length === 0) return workloads;
     const instances = this.#options.core.list();
     const node = create(NodeStateResponseSchema, {
@@ -42,33 +42,42 @@ export class ScheduleStates {
 
   /** Returns a schedule by id or name, as a workload of the API. */
   find(idOrName: string): WorkloadState | undefined {
-    const schedule = this.#options.schedules.find(idOrName);
+    const schedule = this.#options.schedules.all().find(({ id, request }) =>
+      [id, request.name].includes(idOrName)
+    );
     return schedule && this.#state(schedule, this.#options.core.list());
   }
 
-  #state(schedule: Schedule, instances: readonly ListedInstance[]): WorkloadState {
+  #state(schedule: Schedule, instances: ReturnType<ClusterCore["list"]>): WorkloadState {
     const { schedules, scheduleClock } = this.#options;
-    const { id, times, createdAtMs, createdBy, request } = schedule;
+    const { id, times, createdAtMs, createdBy, request, isStopped } = schedule;
     const last = schedules.lastRun(id);
     const nowMs = scheduleClock();
-    const nextMs = times.next(last?.settledMs ?? createdAtMs);
-    const run = instances.find(({ workload: { sourceRequest } }) => {
-      return sourceRequest?.job?.scheduleId === id && Number(sourceRequest.job.dueMs) === last?.dueMs;
-    });
+    const nextMs = isStopped ? undefined : times.next(settledUntil(schedule, { last, nowMs }));
+    // A run that `run SERVICE` has started is later than the last decision.
+    const run = runsOf(id, { list: () => instances }).map(({ workload }) => workload).findLast((each) =>
+      dueOf(each) >= (last?.dueMs ?? 0) && (dueOf(each) <= nowMs || dueOf(each) === last?.dueMs)
+    );
+    const lastRunMs = run === undefined ? last?.dueMs ?? 0 : dueOf(run);
+    const lastProblem = lastRunMs === last?.dueMs ? last.problem : "";
     return create(WorkloadStateSchema, {
       id,
       sourceRequest: redactRequest(request),
-      status: "scheduled",
+      status: isStopped ? "stopped" : "scheduled",
       createdAtMs: BigInt(createdAtMs),
       schedule: create(ScheduleStateSchema, {
         cron: times.expression,
         timeZone: times.timeZone,
         nextRunMs: BigInt((nextMs !== undefined && nextMs <= nowMs ? times.next(nowMs) : nextMs) ?? 0),
-        lastRunMs: BigInt(last?.dueMs ?? 0),
-        lastStatus: last?.problem ? "missed" : run?.workload.status ?? (last?.isStarting ? "starting" : ""),
-        lastProblem: last?.problem,
+        lastRunMs: BigInt(lastRunMs),
+        lastStatus: lastProblem ? "missed" : run?.status ?? (last?.isStarting ? "starting" : ""),
+        lastProblem,
         createdBy,
       }),
     });
   }
+}
+
+function dueOf({ sourceRequest }: WorkloadState): number {
+  return Number(sourceRequest!.job!.dueMs);
 }

@@ -16,7 +16,13 @@ import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { CronTimes } from "./cron_times.ts";
 import { type Electors, MAX_CLOCK_AHEAD_MS } from "./electors.ts";
-import type { Decided, LastRun, Schedule, ScheduleRecords } from "./schedule_records.ts";
+import {
+  type Decided,
+  type LastRun,
+  type Schedule,
+  type ScheduleRecords,
+  settledUntil,
+} from "./schedule_records.ts";
 
 /** Maximum number of finished runs that are kept per schedule. Older ones are removed. */
 export const MAX_ENDED_RUNS = 3;
@@ -41,6 +47,11 @@ export const CLOCK_WAIT_MS = 300_000;
  * node that joins the cluster would report all old runs, because it receives their records.
  */
 const RECENT_MS = 600_000;
+/**
+ * How long the records of a schedule that no longer exists are kept, in milliseconds. Records arrive in any order,
+ * so a new schedule can reach this node after its first run.
+ */
+export const LEFTOVER_MS = 600_000;
 
 export interface SchedulerOptions {
   nodeId: string;
@@ -51,6 +62,11 @@ export interface SchedulerOptions {
   core: Pick<ClusterCore, "list" | "unreachable">;
   /** Starts the workload of a scheduled run on one of the nodes. */
   spawn(request: VmSpawnRequest, options: OnBehalf & { signal: AbortSignal }): Promise<unknown>;
+  /** Starts a run of a scheduled service on one of the nodes. */
+  runService(
+    schedule: Schedule,
+    options: OnBehalf & { dueMs: number; signal: AbortSignal },
+  ): Promise<unknown>;
   /** Removes the workload of a scheduled run that has finished. */
   stop(id: string): Promise<unknown>;
   events: Pick<ClusterEvents, "emit">;
@@ -98,17 +114,31 @@ export class Scheduler implements Disposable {
   async check(): Promise<void> {
     const { schedules, recordSync, signal } = this.#options;
     if (signal.aborted) return;
-    const all = schedules.list();
+    const all = schedules.all().filter(({ isStopped }) => !isStopped);
+    const leftovers = recordSync.isBehind ? [] : schedules.leftovers();
+    for (const leftover of leftovers) this.#forget(leftover);
     for (const map of [this.#retryMs, this.#blockedMs, this.#aheadMs]) {
       for (const id of map.keys()) if (!all.some((schedule) => schedule.id === id)) map.delete(id);
     }
     const waits = recordSync.isBehind ? [] : all.map((schedule) => this.#decide(schedule));
-    if (all.length > 0) this.#arm(Math.min(MAX_SLEEP_MS, ...waits));
+    if (all.length + leftovers.length > 0 || recordSync.isBehind) this.#arm(Math.min(MAX_SLEEP_MS, ...waits));
     await Promise.all(this.#busy.values());
   }
 
   [Symbol.dispose](): void {
     clearTimeout(this.#timer);
+  }
+
+  /** Removes the records and the ended runs of a schedule that no longer exists, such as that of a removed service. */
+  #forget({ id, atMs }: { id: string; atMs: number }): void {
+    const { schedules, electors, scheduleClock, stop } = this.#options;
+    if (this.#busy.has(id) || scheduleClock() < atMs + LEFTOVER_MS || electors.rank(id) > 0) return;
+    const runs = this.#runs(id);
+    if (runs.some(({ workload }) => !hasEnded(workload))) return;
+    this.#begin(id, async () => {
+      for (const { workload } of runs) await stop(workload.id);
+      await schedules.remove(id);
+    });
   }
 
   #arm(delayMs: number): void {
@@ -125,7 +155,7 @@ export class Scheduler implements Disposable {
    */
   #decide(schedule: Schedule): number {
     const { schedules, electors, scheduleClock } = this.#options;
-    const { id, times, createdAtMs } = schedule;
+    const { id, times } = schedule;
     const nowMs = scheduleClock();
     const waitMs = (this.#retryMs.get(id) ?? 0) - nowMs;
     if (this.#busy.has(id)) return MAX_SLEEP_MS;
@@ -135,7 +165,7 @@ export class Scheduler implements Disposable {
     if (last !== undefined && this.#isLost(last) && obstacle === undefined && electors.rank(id) === 0) {
       return this.#begin(id, () => this.#settleLost(id, last));
     }
-    const settledMs = last?.settledMs ?? createdAtMs;
+    const settledMs = settledUntil(schedule, { last, nowMs });
     if (settledMs > nowMs + MAX_CLOCK_AHEAD_MS) {
       const sinceMs = Math.min(nowMs, this.#aheadMs.get(id) ?? nowMs);
       this.#aheadMs.set(id, sinceMs);
@@ -191,7 +221,7 @@ export class Scheduler implements Disposable {
     // Another node may already have handled this run. After a cluster outage, all nodes notice the same
     // missed run at once.
     if (last !== undefined && last.settledMs >= run.dueMs) return;
-    const problem = run.problem || this.#overlap(id);
+    const problem = run.problem || schedule.obstacle || this.#overlap(id);
     const missed = (last?.missed ?? 0) + (run.problem === "" ? 0 : 1);
     await schedules.settle(id, { ...run, problem, missed, isStarting: problem === "" });
     if (problem === "") await this.#start(schedule, run);
@@ -240,20 +270,23 @@ export class Scheduler implements Disposable {
   }
 
   async #start(schedule: Schedule, run: Decided): Promise<void> {
-    const { schedules, spawn, stop, signal, log } = this.#options;
+    const { schedules, spawn, runService, stop, signal, log } = this.#options;
     const { id, createdBy } = schedule;
     log.info("starting a scheduled run", { id, due: new Date(run.dueMs).toISOString() });
     let problem = "";
     try {
-      await spawn(runRequest(schedule, run.dueMs), { by: createdBy || undefined, signal });
+      const call = { by: createdBy || undefined, signal };
+      if (schedule.owner === undefined) await spawn(runRequest(schedule, run.dueMs), call);
+      else await runService(schedule, { ...call, dueMs: run.dueMs });
     } catch (error) {
       signal.throwIfAborted();
       problem = reasonOf(error);
     }
-    if (schedules.find(id) === undefined) {
-      // The schedule was removed during the start, too early for the removal to find this run.
+    const current = schedules.all().find((each) => each.id === id);
+    if (current === undefined || current.isStopped) {
+      // The schedule was removed or stopped during the start, too early for that command to find this run.
       for (const { workload } of this.#runs(id)) await stop(workload.id);
-      return;
+      if (current === undefined) return;
     }
     const last = schedules.lastRun(id);
     // Store the result only if no other node has handled a later run in the meantime.
@@ -288,18 +321,19 @@ export class Scheduler implements Disposable {
   #report(id: string, { dueMs, settledMs, problem }: LastRun): void {
     const { schedules, scheduleClock } = this.#options;
     if (problem === "" || scheduleClock() - settledMs > RECENT_MS) return;
-    const name = schedules.find(id)?.request.name || id;
-    this.#note(`Schedule "${name}" missed a run`, { dueMs, reason: problem });
+    const { request, owner } = schedules.all().find((each) => each.id === id) ?? {};
+    const subject = owner?.application;
+    this.#note(`Schedule "${request?.name || id}" missed a run`, { dueMs, reason: problem, subject });
   }
 
-  #note(text: string, { dueMs, reason }: { dueMs: number; reason: string }): void {
+  #note(text: string, { dueMs, reason, subject }: { dueMs: number; reason: string; subject?: string }): void {
     const { events, nodeName, log } = this.#options;
     const due = new Date(dueMs).toISOString();
     log.warn("a scheduled run was not started", { due, reason });
     events.emit(
       nodeName,
       { case: "note", value: `${text}, due at ${due}` },
-      { privateReason: reason, isShared: true },
+      { privateReason: reason, subject, isShared: true },
     );
   }
 }

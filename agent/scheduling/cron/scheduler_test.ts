@@ -38,6 +38,7 @@ async function startScheduler(parts: Partial<SchedulerOptions> = {}) {
       runs.push(fake<ListedInstance>({ isLive: true, workload }));
       return Promise.resolve();
     },
+    runService: () => assert.fail("no service has a schedule"),
     stop(id) {
       runs.splice(runs.findIndex(({ workload }) => workload.id === id), 1);
       return Promise.resolve();

@@ -25,7 +25,7 @@ export interface UnusedMirrorsOptions
   core: Pick<ClusterCore, "nodes">;
   groups: Pick<VolumeGroups, "own" | "ofWorkload">;
   volumeRecords: Pick<VolumeRecords, "homes">;
-  schedules: { list(): readonly { request: VmSpawnRequest }[] };
+  schedules: { all(): readonly { request: VmSpawnRequest }[] };
   recordSync: Pick<RecordSync, "catchUpAll">;
 }
 
@@ -72,7 +72,7 @@ export class UnusedMirrors {
   /** Prefers the node that has most of `all` volumes, because volumes of several owners may be used together. */
   #successor(batch: readonly Register[], all: readonly Register[]): NodeSummary | undefined {
     const { nodeId, core, schedules } = this.#options;
-    const scheduled = schedules.list().map(({ request }) => request).filter((request) =>
+    const scheduled = schedules.all().map(({ request }) => request).filter((request) =>
       batch.some(({ name }) => requestedVolumes(request).includes(name))
     );
     const copiesOn = ({ id }: NodeSummary) => all.filter((volume) => isInSyncOn(volume, id)).length;

@@ -181,8 +181,7 @@ export class Placer {
     requireClusterGrants(given);
     // Parse the request first, so that an invalid request fails before any node is chosen.
     const spec = parseSpawn(given, { nodeName: given.node, reservedPorts: new Set() });
-    if (isScheduled) checkPinnedImage(given);
-    else checkClientDigest(given);
+    if (!isScheduled) checkClientDigest(given);
     await requireTrustedImage(given, { images, imageRecords });
     await this.#options.workloadSecrets.check(spec.secrets, options.signal);
     const request = withNetworkOwner(this.#withLoadedImage(requireNoExpiryTime(given)), this.#options.core);

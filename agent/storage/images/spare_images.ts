@@ -42,7 +42,7 @@ export const SPARE_TURN_MS = 60_000;
 export interface SpareImagesOptions {
   nodeId: string;
   core: Pick<ClusterCore, "list" | "nodes">;
-  schedules: { list(): readonly { request: VmSpawnRequest }[] };
+  schedules: { all(): readonly { request: VmSpawnRequest }[] };
   /**
    * `hasCopies` returns whether an application has requested several copies of its volumes, and so must
    * survive the loss of a node.
@@ -267,7 +267,7 @@ export class SpareImages {
         needed.set(version, { imageRef, digest: imageDigest, nodeId, startsHere: true });
       }
     }
-    for (const { request } of schedules.list()) {
+    for (const { request } of schedules.all()) {
       const { imageRef, imageDigest } = request;
       const loaded = isPortable(request) ? imageRecords.get(imageRef) : undefined;
       if (loaded === undefined) continue;

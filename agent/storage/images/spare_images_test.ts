@@ -56,7 +56,7 @@ async function scene(size: number, workloads: Workload[], schedules: Request[] =
             workload: { status, mirrored, sourceRequest: whole(request) },
           })),
       },
-      schedules: { list: () => schedules.map((each) => ({ request: whole(each) })) },
+      schedules: { all: () => schedules.map((each) => ({ request: whole(each) })) },
       images: {
         ensure(ref: string, { digest }: { digest: string }) {
           state.names.push(ref);
@@ -252,7 +252,7 @@ Deno.test("a node keeps images and signatures for the workloads that can fail ov
   await new SpareImages(fake<SpareImagesOptions>({
     nodeId: "n1",
     core: { nodes: () => [], list: () => [on("here"), on("pinned", { node: "n0" }), on("elsewhere")] },
-    schedules: { list: () => [] },
+    schedules: { all: () => [] },
     imageRecords: { list: () => [] },
     volumeRecords: {
       registers: () =>

@@ -178,9 +178,11 @@ function serviceRow(service: ServiceState): string[] {
   return [
     name,
     image,
-    `${ready}/${replicas}${stopped > 0 ? ` (${stopped} stopped)` : ""}${
-      sleeping > 0 ? ` (${sleeping} sleeping)` : ""
-    }`,
+    service.schedule
+      ? `at ${service.schedule}`
+      : `${ready}/${replicas}${stopped > 0 ? ` (${stopped} stopped)` : ""}${
+        sleeping > 0 ? ` (${sleeping} sleeping)` : ""
+      }`,
     workloadIds.join(" "),
     data.join(", "),
   ];

@@ -73,6 +73,10 @@ export async function startServiceJob(
   // If the service is not deployed yet, it is added without replicas, so that the application owns the job's
   // volumes.
   listed.isDisabled = true;
+  // Only `up` deploys a schedule. A job counts as its run unless it has another command or a new build.
+  const isOwnRun = !options.build && !flags.args?.length && !flags.entrypoint?.length;
+  const schedule = isOwnRun ? listed.schedule : undefined;
+  listed.schedule = undefined;
   listed.dependsOn = listed.dependsOn.map((each) => ({ ...each, optional: true }));
   const known = await knownDirectories(read, { api, action });
   const command = { project: read, known, services: [name], options, action, api, io };
@@ -112,7 +116,7 @@ export async function startServiceJob(
   using interrupt = untilInterrupted(io);
   await prepareJob(mounts, { ...mounting, interrupt });
   const [service] = selectServices(application, [name]);
-  const services = [{ ...service, pullPolicy: options.pull ?? service.pullPolicy }];
+  const services = [{ ...service, schedule, pullPolicy: options.pull ?? service.pullPolicy }];
   const sources = application.sources!;
   sources.localMounts = sources.localMounts.filter(({ target }) =>
     !flags.mounts?.some((each) => each.target === target)

@@ -76,7 +76,7 @@ class Site extends Scene {
       appStates: { list: () => this.#applications() },
       core: { list: () => [] },
       certificates: { statuses: () => [] },
-      schedules: { list: () => [] },
+      schedules: { all: () => [] },
       pools: { list: () => [] },
       unconfirmed: { list: () => [] },
       records: { list: () => [] },

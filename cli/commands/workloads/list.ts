@@ -77,20 +77,26 @@ export async function list(given: readonly string[], options: ListOptions, io: I
   else {
     await io.out(table(workloads, options.trunc ? terminalWidth(io) : undefined));
     // Standard output has only the table, for scripts.
-    await io.err(formatLines([...shown].filter((each) => hasReason(each, "awaits-copies")).map(waitText)));
+    await io.err(formatLines([...shown].flatMap(remarks)));
   }
   return exitCode.ok;
 }
 
-function waitText({ id, sourceRequest: request, reason }: WorkloadState): string {
-  return `${listedName(request ?? {}) || id}: ${reason}`;
+/** Says why a workload waits for copies, or why a schedule has missed its last run. */
+function remarks(workload: WorkloadState): string[] {
+  const { id, sourceRequest, reason, schedule } = workload;
+  const name = listedName(sourceRequest ?? {}) || id;
+  if (schedule?.lastProblem) return [`${name} missed its last run: ${schedule.lastProblem}`];
+  return hasReason(workload, "awaits-copies") ? [`${name}: ${reason}`] : [];
 }
 
 function isShown(workload: WorkloadState, { all, status = [], filter = [] }: ListOptions): boolean {
   const state = composeState(workload);
   const wanted = [...status, ...filter];
   if (wanted.length > 0) return wanted.includes(state);
-  return all || (state !== "exited" && state !== "removing" && !workload.sourceRequest?.job?.application);
+  const { application, scheduleId } = workload.sourceRequest?.job ?? {};
+  const isOneOff = application && !scheduleId && workload.schedule === undefined;
+  return all || (state !== "exited" && state !== "removing" && !isOneOff);
 }
 
 /**
@@ -180,7 +186,7 @@ export function portsText(
 export function statusText(
   { status, exitCode, exitReason, reasonCode, health, schedule, pool, member }: WorkloadJson,
 ): string {
-  if (schedule !== undefined) return scheduleText(schedule);
+  if (schedule !== undefined) return status === "stopped" ? status : scheduleText(schedule);
   if (pool !== undefined) return `pool (${pool.ready} ready, ${pool.claimed} claimed)`;
   if (member !== undefined && status === "running") {
     return member.claimedAt !== undefined

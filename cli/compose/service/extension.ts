@@ -1,5 +1,8 @@
 import { create } from "@bufbuild/protobuf";
 import { BackupPolicySchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { ServiceScheduleSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { checkSchedule } from "../../../agent/apps/validation/schedules.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { parseVmSelection, VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 import { parseBackupPolicy } from "../../parse/backup.ts";
 import { parseDomainName, parseProxyTimeout, parseSleepAfter } from "../../parse/values.ts";
@@ -7,7 +10,17 @@ import { readRoutes } from "./routes/service_routes.ts";
 import { readExcludedDirectories, readSharedDirectories } from "./pinned_directories.ts";
 import { servePortAtDomains } from "./ports.ts";
 import type { KeyReaders, ServiceDraft } from "../service_draft.ts";
-import { booleanOf, entriesOf, invalid, isNull, itemsOf, parsedBy, textOf, type Value } from "../value.ts";
+import {
+  booleanOf,
+  entriesOf,
+  entryOf,
+  invalid,
+  isNull,
+  itemsOf,
+  parsedBy,
+  textOf,
+  type Value,
+} from "../value.ts";
 
 /** Readers for the keys of `x-hypercore`: settings for which Compose has no keys. */
 export const EXTENSION_KEYS: KeyReaders = {
@@ -26,6 +39,8 @@ export const EXTENSION_KEYS: KeyReaders = {
       parsedBy({ ...value, kind: "scalar", value: text }, parseBackupPolicy),
     );
   },
+  schedule() {}, // Nothing to do here, because `readSchedule` reads this key and the next one together.
+  time_zone() {},
   sticky(value, { service }) {
     service.sticky = booleanOf(value);
   },
@@ -57,6 +72,28 @@ export function readExtension(value: Value, draft: ServiceDraft): void {
   }
   const routes = entriesOf(value).get("routes");
   if (routes !== undefined) readRoutes(routes, draft);
+  readSchedule(value, draft);
+}
+
+function readSchedule(extension: Value, { service }: ServiceDraft): void {
+  const [cron, zone] = ["schedule", "time_zone"].map((key) => entryOf(extension, key));
+  if (cron === undefined && zone !== undefined) {
+    throw invalid(zone, 'it needs "schedule"; for the time zone inside the container, set the variable TZ');
+  }
+  if (cron === undefined) return;
+  const timeZone = zone === undefined ? "" : textOf(zone);
+  service.schedule = create(ServiceScheduleSchema, { cron: textOf(cron), timeZone });
+  try {
+    checkSchedule(service, []);
+  } catch (error) {
+    const field = error instanceof RuntimeError ? error.field : undefined;
+    throw invalid(
+      field === "time_zone" ? zone! : cron,
+      field ? (error as RuntimeError).reason : reasonOf(error),
+    );
+  }
+  // An agent that does not know schedules must not start a replica.
+  service.isDisabled = true;
 }
 
 /** Returns the reader for an `x-hypercore` key that configures the service's microVM. */

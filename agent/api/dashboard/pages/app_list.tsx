@@ -84,7 +84,8 @@ function AppCard(
 }
 
 /** Says how many replicas of a service are ready. */
-export function Readiness({ service: { ready, replicas, sleeping } }: { service: ServiceState }) {
+export function Readiness({ service: { ready, replicas, sleeping, schedule } }: { service: ServiceState }) {
+  if (schedule) return <span class="idle">scheduled: {schedule}</span>;
   if (replicas === 0) return <span class="idle">no replicas</span>;
   return (
     <span class={ready < replicas ? "warn" : "good"}>

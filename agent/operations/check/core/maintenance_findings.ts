@@ -71,11 +71,11 @@ export function renewalFindings(statuses: readonly DomainStatus[], nowMs: number
  * instances of the whole cluster.
  */
 export function scheduleFindings(
-  schedules: Pick<ScheduleRecords, "list" | "lastRun">,
+  schedules: Pick<ScheduleRecords, "all" | "lastRun">,
   instances: readonly ListedInstance[],
 ): Finding[] {
   const runs = Map.groupBy(instances, ({ workload }) => workload.sourceRequest?.job?.scheduleId);
-  return schedules.list().flatMap(({ id, request }): Finding[] => {
+  return schedules.all().filter(({ isStopped }) => !isStopped).flatMap(({ id, request }): Finding[] => {
     const last = schedules.lastRun(id);
     const failure = last && failureOf(last, runs.get(id) ?? []);
     return failure ? [{ status: "warning", topic: "schedule", subject: request.name || id, ...failure }] : [];

@@ -52,7 +52,7 @@ Deno.test("a schedule is reported from its second failure in a row until a run s
     });
     const settledMs = (runs.length - 1) * DAY_MS;
     return scheduleFindings({
-      list: () => [fake<Schedule>({ id: "s", request: { name: "report" } })],
+      all: () => [fake<Schedule>({ id: "s", request: { name: "report" } })],
       lastRun: () => fake<LastRun>({ settledMs, missed: 0, problem: "", ...last }),
     }, runs).map(({ text, remedy }) => `${text}; ${remedy}`).join();
   };

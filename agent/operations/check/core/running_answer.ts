@@ -41,7 +41,10 @@ export function runningAnswer(knowledge: AnswerInput): Answer<RunningState> {
     ...snapshot.workloads.filter(({ request }) => request.replica === undefined)
       .map((each) => ({ name: each.name, activity: activityOf(each, knowledge) })),
   ];
-  if (services.length === 0) return { state: "none", text: "No services are deployed." };
+  if (services.length === 0) {
+    const hasScheduled = applications.some((each) => each.services.some(({ schedule }) => schedule));
+    return { state: "none", text: `${hasScheduled ? "Only scheduled" : "No"} services are deployed.` };
+  }
   const byActivity = Map.groupBy(services, ({ activity }) => activity);
   const running = byActivity.get("running")?.length ?? 0;
   if (running === services.length) {
@@ -68,18 +71,21 @@ function servicesOf(application: AppReport, knowledge: AnswerInput): Service[] {
   if (status === "removing") return [];
   const isUpdating = status === "rolling out" && problems.length === 0;
   const failure = isUpdating ? "starting" : status === "unhealthy" ? "unhealthy" : "down";
-  return application.services.map(({ name, ready, replicas, stopped, workloadIds }): Service => {
-    const service = { name: `${application.name}/${name}` };
-    if (ready > 0) return { ...service, activity: "running" };
-    // A global service has no replicas while no node meets its constraints, which is a problem.
-    const problem = problems.find((each) => each.service === name);
-    if (replicas === 0 && !problem) return { ...service, activity: "scaledToZero" };
-    if (problem?.isLeftStopped) return { ...service, activity: "leftStopped" };
-    if (stopped >= replicas && !problem) return { ...service, activity: "stopped" };
-    const inOutage = knowledge.snapshot.workloads.filter(({ state }) => workloadIds.includes(state.id))
-      .map((each) => activityInOutage(each, knowledge)).find((each) => each !== undefined);
-    return { ...service, activity: inOutage ?? failure };
-  });
+  // A scheduled service is not meant to be running. It has its own finding if its runs fail.
+  return application.services.filter(({ schedule }) => !schedule).map(
+    ({ name, ready, replicas, stopped, workloadIds }): Service => {
+      const service = { name: `${application.name}/${name}` };
+      if (ready > 0) return { ...service, activity: "running" };
+      // A global service has no replicas while no node meets its constraints, which is a problem.
+      const problem = problems.find((each) => each.service === name);
+      if (replicas === 0 && !problem) return { ...service, activity: "scaledToZero" };
+      if (problem?.isLeftStopped) return { ...service, activity: "leftStopped" };
+      if (stopped >= replicas && !problem) return { ...service, activity: "stopped" };
+      const inOutage = knowledge.snapshot.workloads.filter(({ state }) => workloadIds.includes(state.id))
+        .map((each) => activityInOutage(each, knowledge)).find((each) => each !== undefined);
+      return { ...service, activity: inOutage ?? failure };
+    },
+  );
 }
 
 function activityOf(workload: WorkloadInfo, knowledge: AnswerInput): Activity {

@@ -19,7 +19,7 @@ export const NOW_MS = 1_800_000_000_000;
 export function problemsOf(snapshot: Snapshot): Finding[] {
   const sources = fake<RuleSources>({
     core: { list: () => [] },
-    schedules: { list: () => [] },
+    schedules: { all: () => [] },
     pools: { list: () => [] },
     unconfirmed: { list: () => [] },
     records: { list: () => [], read: () => undefined },

@@ -41,7 +41,7 @@ function site() {
     appStates: { list: () => [shop] },
     core: { list: () => [] },
     certificates: { statuses: () => [] },
-    schedules: { list: () => [] },
+    schedules: { all: () => [] },
     pools: { list: () => [] },
     unconfirmed: { list: () => [] },
     records: { list: () => [], read: () => undefined },

@@ -41,7 +41,7 @@ export async function projectPart(
   const takesOrphans = (orphans === "as configured" ? outline?.orphans : orphans) === "remove";
   const isOwn = ({ name }: ServiceState) =>
     active.includes(name) || (takesOrphans && !outline?.keys?.has(name));
-  const present = services.filter(({ replicas }) => replicas > 0);
+  const present = services.filter(isPresent);
   const declared = services.filter(({ name }) => active.includes(name));
   return {
     own: present.filter(isOwn),
@@ -49,6 +49,11 @@ export async function projectPart(
     isExact: declared.length === active.length && present.every(isOwn) &&
       volumesOf(services).isSubsetOf(volumesOf(declared)),
   };
+}
+
+/** Returns whether a service has replicas or a schedule. */
+export function isPresent({ replicas, schedule }: ServiceState): boolean {
+  return replicas > 0 || schedule !== "";
 }
 
 function volumesOf(services: readonly ServiceState[]): Set<string> {

@@ -12,6 +12,7 @@ import { CommandError } from "../../../exit.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { whenUnused } from "../../volumes/when_unused.ts";
 import type { Selection, Targets } from "./targets.ts";
+import { isPresent } from "./project_part.ts";
 
 type Command = Pick<Targets, "api" | "io">;
 
@@ -26,7 +27,7 @@ export async function volumesToRenew(
   const all = (await findApplication(api, application))?.services ?? [];
   const removed = all.filter(({ name }) => services.length === 0 || services.includes(name));
   // Keep the volumes that a remaining service also mounts, through `volumes_from`.
-  const kept = all.filter((service) => service.replicas > 0 && !removed.includes(service))
+  const kept = all.filter((service) => isPresent(service) && !removed.includes(service))
     .flatMap(({ volumes }) => Object.keys(volumes));
   return removed.flatMap(({ renewedVolumes }) => renewedVolumes).filter((name) => !kept.includes(name));
 }

@@ -7,7 +7,7 @@ import { type ClientOptions, requireId } from "../../../options/mod.ts";
 import { followRollout, type Rollout } from "../rollout/rollout.ts";
 import { resolveNames } from "../../../current_project/mod.ts";
 import { confirmEarlierRemoval } from "./earlier_removal.ts";
-import { projectPart } from "./project_part.ts";
+import { isPresent, projectPart } from "./project_part.ts";
 import { printDone } from "../../../output/done.ts";
 
 /** Maximum number of workloads that a command such as `stop` or `restart` acts on at the same time. */
@@ -85,7 +85,7 @@ async function deployedParts(
   const { services = [] } = await findApplication(api, application) ?? {};
   const { own, others } = service === undefined
     ? await projectPart({ services }, { options, io })
-    : { own: services.filter(({ name, replicas }) => name === service && replicas > 0), others: services };
+    : { own: services.filter((each) => each.name === service && isPresent(each)), others: services };
   if (own.length > 0) {
     return others.length === 0 ? [{ application }] : own.map(({ name }) => ({ application, service: name }));
   }

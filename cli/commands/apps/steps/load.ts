@@ -5,6 +5,7 @@
 
 import { withDependencies } from "../../../../agent/apps/core/releases.ts";
 import { outdatedProblem } from "../../../../agent/apps/origins/mount_rules.ts";
+import { SCHEDULED_SERVICES_LEVEL } from "../../../../agent/apps/validation/schedules.ts";
 import { type Api, connectApi } from "../../../client/mod.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
@@ -66,6 +67,14 @@ export async function deploymentOf(
   const action = `Cannot deploy "${name}"`;
   if (!isDryRun) await journal.awaitEarlier(name);
   const known = await knownDirectories(project, { api, action });
+  if (
+    known.featureLevel < SCHEDULED_SERVICES_LEVEL &&
+    project.application.services.some(({ schedule }) => schedule)
+  ) {
+    throw new CommandError(
+      `${action}: a scheduled service needs a newer release of Hypercore; upgrade all nodes`,
+    );
+  }
   await mountExternalShares({ project, known, action, api, io, dockerShares });
   const notes = new NotePrinter({ io, isVerbose: options.verbose, memoryFile, isOnlyNode: known.isOnlyNode });
   const command = { ...loaded, options, known, action, journal, api, io };
