@@ -41,6 +41,17 @@ Deno.test("a request through another node reaches the workload unchanged", async
   assert.deepEqual(await nodes.b.proxy.takeServiceRequests(), [], "only the client's node counts a request");
 });
 
+Deno.test("the client's node logs why the workload's node has responded with an error", async () => {
+  await using upstream = new TestUpstream(async (connection) => void await connection.until(/hello/));
+  await using nodes = await pair(upstream);
+  const answer = await exchangeRaw(nodes.port, POST);
+  assert.match(answer, /^HTTP\/1.1 502 /);
+  assert.doesNotMatch(answer, /hypercore-cause/i);
+  const causes = (await nodes.a.proxy.takeRequestLog()).map(({ cause }) => cause);
+  assert.deepEqual(causes, ["the workload closed the connection before it responded"]);
+  assert.deepEqual(await nodes.b.proxy.takeRequestLog(), []);
+});
+
 Deno.test("forged client addresses and hop fields are ignored on both nodes", async () => {
   await using upstream = new TestUpstream(echo);
   await using nodes = await pair(upstream);

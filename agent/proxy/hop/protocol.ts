@@ -76,3 +76,6 @@ export function parseHopField(value: string): HopField {
   const origin = { id, hostPort, port: hostPort, clientAddress: address, scheme: scheme as "http" | "https" };
   return { ...origin, ...(isTunnel && { isTunnel }), ...(protections && { protections }) };
 }
+
+/** The field in which a proxy tells the forwarding node why it has responded with an error itself, for the logs. */
+export const CAUSE_FIELD = "hypercore-cause";

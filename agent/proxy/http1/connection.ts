@@ -1,7 +1,7 @@
 import { writeAll } from "../../../runtime/lib/streams.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import type { MuxStream } from "../hop/mux/stream.ts";
-import { HOP_READY } from "../hop/protocol.ts";
+import { CAUSE_FIELD, HOP_READY } from "../hop/protocol.ts";
 import { HttpError, malformed } from "../http_error.ts";
 import type { NetConn, WriteHalf } from "../io/conn.ts";
 import type { Watched } from "../io/deadlines.ts";
@@ -13,7 +13,7 @@ import { encodeResponse, ownResponse } from "../own_responses.ts";
 import { mayWait, Wait } from "../routing/waiting.ts";
 import type { Admission } from "../rules/admission.ts";
 import { workloadOf } from "../routing/route_table.ts";
-import { givenRequestId, loggedRequest, REQUEST_ID } from "../telemetry/access_log.ts";
+import { escapeBytes, loggedRequest, REQUEST_ID } from "../telemetry/access_log.ts";
 import { CAUSES, RequestTally } from "../telemetry/request_tally.ts";
 import { Exchange } from "../upstream/exchange.ts";
 import { CR, joinBytes, latin1, putBytes, splice } from "./bytes.ts";
@@ -252,7 +252,7 @@ export class Http1Connection implements Connection, Watched {
     const headBytes = headEnd - source.start;
     if (!kept) {
       if (accessLog !== undefined) this.#tally.request = loggedRequest(request, source.buffer);
-      const givenId = this.#client.hop ? "" : givenRequestId(request, source.buffer);
+      const givenId = this.#client.hop ? "" : request.find(source.buffer, REQUEST_ID);
       this.#newId = givenId === undefined ? crypto.randomUUID() : undefined;
       this.#tally.id = givenId ?? this.#newId!;
       counters.bytesIn += headBytes;
@@ -314,7 +314,7 @@ export class Http1Connection implements Connection, Watched {
     if (!hasBody) this.#watch();
     try {
       const responseEnd = await exchange.respond();
-      this.#tally.respondedMs = this.#context.now();
+      this.#tally.responded(exchange);
       if (this.#response.status >= 500 || this.#tally.isSlow) {
         this.#describe(out.subarray(length, length + headBytes));
       }
@@ -565,6 +565,7 @@ export class Http1Connection implements Connection, Watched {
     this.deadlineMs = Infinity; // Suspend the connection's timeout while the error page is rendered, because that delay is not the client's fault.
     const response = await ownResponse(failure, this.#accept);
     if (this.#client.hop && failure.hop) response.headers.set("Hypercore-Hop", failure.hop);
+    if (this.#client.hop && status >= 500) response.headers.set(CAUSE_FIELD, escapeBytes(this.#tally.cause));
     if (!goesOn) response.headers.set("Connection", "close");
     const bytes = encodeResponse(response, { isHead: isParsed && request.isHead });
     this.#touch();

@@ -81,6 +81,14 @@ export class Fields {
     return this.words[i * WORDS_PER_FIELD + 4] ?? 0;
   }
 
+  /** Returns the value of the first field with a name, which is given in lower case. */
+  find(buffer: Uint8Array, name: string): string | undefined {
+    for (let i = 0; i < this.count; i++) {
+      if (!equalsIgnoreCase(buffer, this.nameStart(i), this.nameEnd(i), name)) continue;
+      return latin1(buffer, this.valueStart(i), this.valueEnd(i));
+    }
+  }
+
   protected resetFields(): void {
     this.count = 0;
     this.contentLength = UNKNOWN;

@@ -179,7 +179,7 @@ export class Http2Stream implements Watched {
       response: this.#response,
     });
     const headEnd = await exchange.respond();
-    this.#tally.respondedMs = this.#context.now();
+    this.#tally.responded(exchange);
     this.#throwIfAborted();
     return await this.#forwardResponse(exchange, headEnd, routed);
   }

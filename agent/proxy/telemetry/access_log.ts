@@ -1,4 +1,4 @@
-import { equalsIgnoreCase, latin1 } from "../http1/bytes.ts";
+import { latin1 } from "../http1/bytes.ts";
 import type { RequestHead } from "../http1/head.ts";
 
 /** Number of characters at which a batch of access log lines is sent to the main thread immediately. */
@@ -85,14 +85,6 @@ export function accessLine(
 
 export function withoutQuery(url: string): string {
   return url.replace(/[?#].*/s, "");
-}
-
-/** Returns the id that the client, or a proxy in front of this one, has given a request. */
-export function givenRequestId(head: RequestHead, buffer: Uint8Array): string | undefined {
-  for (let i = 0; i < head.count; i++) {
-    if (!equalsIgnoreCase(buffer, head.nameStart(i), head.nameEnd(i), REQUEST_ID)) continue;
-    return latin1(buffer, head.valueStart(i), head.valueEnd(i));
-  }
 }
 
 /**

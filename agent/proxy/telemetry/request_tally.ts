@@ -64,6 +64,12 @@ export class RequestTally {
     this.context.counters.bytesOut += bytes;
   }
 
+  /** Records that the head of the upstream's response has arrived. */
+  responded({ peerCause }: Pick<Exchange, "peerCause">): void {
+    this.respondedMs = this.context.now();
+    this.cause = peerCause;
+  }
+
   /** Records a response that the proxy itself generates. */
   answered({ status, message, workload }: HttpError): void {
     this.status = status;

@@ -3,6 +3,7 @@ import type { WorkerContext } from "../context.ts";
 import type { PeerUpstream, Upstream } from "../types.ts";
 import { unknownSandbox } from "../e2b/errors.ts";
 import { MembershipRefused } from "../hop/dialer.ts";
+import { CAUSE_FIELD } from "../hop/protocol.ts";
 import { equalsIgnoreCase, latin1, latin1Bytes } from "../http1/bytes.ts";
 import { type Framing, framingOf } from "../http1/content.ts";
 import type { ResponseHead } from "../http1/head.ts";
@@ -95,6 +96,8 @@ export class Exchange {
   sending = SENT;
   /** When the current attempt began to send the request, by `context.now`. Absent while the request waits. */
   sentMs?: number;
+  /** Why another node's proxy has responded in place of the workload; otherwise empty. */
+  peerCause = "";
   #delivery: Delivery = "unsent";
   /** Number of connections on which the request has been attempted. */
   #attempts = 0;
@@ -332,6 +335,10 @@ export class Exchange {
         throw refusal === "no-sandbox" ? unknownSandbox(this.route.id) : refusalOf(refusal as HopRefusal);
       }
       context.counters.hopsSent++;
+      if (response.status >= 500) {
+        this.peerCause = response.find(connection.source.buffer, CAUSE_FIELD) ?? "";
+        response.omitNamed(connection.source.buffer, (name) => name.toLowerCase() === CAUSE_FIELD);
+      }
     }
     if (replica !== undefined && replica.load.failures > 0) readmit(replica.load);
     if (response.status === 101) connection.last();
