@@ -4,8 +4,9 @@
 
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
-import process from "node:process";
 
+// An import of node:process would open the standard streams, which makes pipes non-blocking, also for Deno.
+const { process } = globalThis;
 const args = process.argv.slice(2);
 if (process.platform === "win32") {
   fail('the client does not run on Windows itself; set up WSL with "wsl --install", and install it there');
