@@ -434,7 +434,7 @@ export class RecordStore implements Records, AsyncDisposable {
       if (overflow !== undefined) throw refusal("exhausted", { key, reason: overflow });
       const version = { counter: batch.nextCounter, writer: author.nodeId };
       const content = value !== undefined && isSecret
-        ? seal(value, { key, version, keys })
+        ? seal(value, { key, version, keys, before })
         : { value, sealedWith: "", contentHash: new Uint8Array() };
       const record = {
         key,

@@ -29,6 +29,18 @@ Deno.test("a record that cannot be decoded is ignored, and logged once", async (
   assert.equal(store.read(record, (value) => value.length), 5);
 });
 
+Deno.test("a secret keeps its hash while its value stays, also when it is signed again", async () => {
+  const store = await memoryStore();
+  const put = (key: RecordKey, text: string) => store.put(key, bytes(text), { isSecret: true });
+  const first = await put("secret/x", "1"), again = await put("secret/x", "1");
+  assert.ok(again.version.counter > first.version.counter);
+  await store.signAgain(store.table.get("secret/x")!);
+  assert.deepEqual(store.get("secret/x")!.contentHash, first.contentHash);
+  for (const other of [await put("secret/y", "1"), await put("secret/x", "2"), await put("secret/x", "1")]) {
+    assert.notDeepEqual(other.contentHash, first.contentHash);
+  }
+});
+
 Deno.test("of concurrent writes that replace the same version one succeeds", async () => {
   const store = await memoryStore();
   const results = await Promise.allSettled([1, 2, 3].map((i) => {

@@ -33,16 +33,36 @@ export type Sealed = Pick<SignedRecord, "value" | "sealedWith" | "contentHash">;
 
 /**
  * Seals (encrypts) the value of a record. The record's key and version are additional authenticated data, so the result cannot be
- * copied to another record.
+ * copied to another record. If the record `before` has the same value, its salt is kept, and so is its `contentHash`.
  */
 export function seal(
   value: Uint8Array,
-  { key, version, keys }: { key: string; version: RecordVersion; keys: SealingKeys },
+  { key, version, keys, before }: {
+    key: string;
+    version: RecordVersion;
+    keys: SealingKeys;
+    before?: SignedRecord;
+  },
 ): Sealed {
   const content = new Uint8Array(SALT_BYTES + value.length);
-  content.set(randomBytes(SALT_BYTES));
+  content.set(saltOf(before, { value, keys }) ?? randomBytes(SALT_BYTES));
   content.set(value, SALT_BYTES);
   return { ...encrypt(content, { key, version, sealing: keys.current() }), contentHash: sha256(content) };
+}
+
+/** Returns the salt of a record if it is sealed and has this value. */
+function saltOf(
+  record: SignedRecord | undefined,
+  { value, keys }: { value: Uint8Array; keys: SealingKeys },
+): Uint8Array | undefined {
+  if (!record?.isSealed) return undefined;
+  try {
+    const content = decrypt(record, keys);
+    const isEqual = sha256(content.subarray(SALT_BYTES)).toHex() === sha256(value).toHex();
+    return isEqual ? content.subarray(0, SALT_BYTES) : undefined;
+  } catch {
+    return undefined; // A value that this node cannot decrypt must be replaceable.
+  }
 }
 
 /** Decrypts the value of a sealed record. Throws `unavailable` without the sealing key, or `failed` if the value is damaged. */

@@ -1,9 +1,7 @@
 import type { VmSpawnRequest, WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { sha256Hex } from "../../../runtime/lib/digests.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import { excerpt } from "../../../runtime/lib/text.ts";
 import { isSecretName, SECRET_NAME_RULE, SECRET_PREFIX, secretKey } from "../../spec/secrets.ts";
-import type { StoredRecord } from "../records/core/record.ts";
 import type { Records } from "../records/records.ts";
 import { SEALING_BYTES } from "../records/wire.ts";
 import { requestedSecrets } from "./requested_secrets.ts";
@@ -25,9 +23,9 @@ export interface StoredSecret {
 
 /** Secrets of workloads, in encrypted records that all members store. */
 export class SecretRecords {
-  readonly #records: Pick<Records, "get" | "list" | "put" | "remove" | "open">;
+  readonly #records: Pick<Records, "get" | "list" | "put" | "remove">;
 
-  constructor(records: Pick<Records, "get" | "list" | "put" | "remove" | "open">) {
+  constructor(records: Pick<Records, "get" | "list" | "put" | "remove">) {
     this.#records = records;
   }
 
@@ -52,10 +50,8 @@ export class SecretRecords {
     if (value.length > MAX_SECRET_BYTES) {
       refuse("invalid", `its value has ${value.length} bytes, the limit is ${MAX_SECRET_BYTES}`);
     }
-    const present = this.#records.get(secretKey(name));
-    // A pipeline may set the same value before each deploy, which must restart nothing.
-    if (present !== undefined && this.#hasValue(present, value)) return;
-    if (present === undefined && this.#records.list(SECRET_PREFIX).length >= MAX_SECRETS) {
+    const isNew = this.#records.get(secretKey(name)) === undefined;
+    if (isNew && this.#records.list(SECRET_PREFIX).length >= MAX_SECRETS) {
       refuse("exhausted", `the limit of ${MAX_SECRETS} secrets is reached; remove unused ones`);
     }
     await this.#records.put(secretKey(name), value, { isSecret: true });
@@ -75,14 +71,6 @@ export class SecretRecords {
       throw cannot(`remove secret "${printable(name)}"`, "not-found", "it does not exist");
     }
     await this.#records.remove(secretKey(name));
-  }
-
-  #hasValue(record: StoredRecord, value: Uint8Array): boolean {
-    try {
-      return sha256Hex(this.#records.open(record)) === sha256Hex(value);
-    } catch {
-      return false; // A value that this node cannot decrypt must be replaceable.
-    }
   }
 }
 
