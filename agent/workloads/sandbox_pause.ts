@@ -112,15 +112,17 @@ async function run(
   if (container.status === "running") return { container, record };
   await requireGrants(context, { request: record.request, spec, signal });
   using _permit = await context.startsOf(spec).acquire(signal);
+  const opened = await inputs();
   const next = {
     ...record,
     generation: record.generation + 1,
     startedAtMs: nowMs(),
+    secretsStamp: opened.secretsStamp,
     health: undefined,
     notice: RESTARTED,
   };
   const restarted = await engine.restart(id, {
-    ...await inputs(),
+    ...opened,
     labels: encodeState(next),
     needsDisk: true,
   });
