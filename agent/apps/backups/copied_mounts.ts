@@ -80,7 +80,8 @@ function dataPlaces(application: Mounting): Map<string, MountedPlace> {
         const isProject = isDirectory && hasProjectFiles({ volume, subpath }, application);
         const label = `${service.name}:${target}`;
         const node = service.isGlobal ? release.nodes[index].id : "";
-        places.set(`${label} ${node}`, { label, volume, subpath: isDirectory ? subpath : "", isProject });
+        const normalized = posix.resolve("/", subpath).slice(1);
+        places.set(`${label} ${node}`, { label, volume, subpath: normalized, isProject });
       }
     }
   }

@@ -43,6 +43,12 @@ Deno.test("volumes are paired by their service and path, also those that an imag
   });
 });
 
+Deno.test("of a named volume, only the mounted subpath is copied", () => {
+  const source = application("prod", ["prod_all/live/:/db", "prod_all/keys:/run/secrets"]);
+  const target = application("test", ["test_all/./trial:/db"]);
+  assert.deepEqual(plan(source, target), { copied: ["prod_all/live > test_all/trial"], left: [] });
+});
+
 Deno.test("a volume that the source or a third has is never replaced", () => {
   const source = application("prod", ["test_shared:/a", "prod_b:/b"]);
   const target = application("test", ["test_shared:/a", "third_b:/b"]);

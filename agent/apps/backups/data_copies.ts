@@ -11,6 +11,9 @@ import type { AppStore } from "../store/app_store.ts";
 import { copiedMounts, type Mounting } from "./copied_mounts.ts";
 import type { AppRestorePoint, RestorePoints } from "./restore_points.ts";
 
+const OTHER_FILES = "other files in the same volume or project directory stay, but what is written to them " +
+  "during the copy may be only in the kept volumes. Services that use them restart too";
+
 type Store = Pick<AppStore, "record" | "releases" | "directories" | "rollout">;
 
 interface CopyRequest {
@@ -92,6 +95,7 @@ export function copyPreview(copy: DataCopy, atMs: number): Preview {
     warnings: [
       `${labels} will have the data of ${from} as of ${new Date(atMs).toISOString()}. ` +
       `The present data of ${application} is kept in new volumes, which you can export`,
+      ...parts.some(({ subpath }) => subpath !== "") ? [OTHER_FILES] : [],
       passwordNote(copy),
     ],
     questions: [{ text: `Replace the data of ${application}?`, field: "from" }],

@@ -5,9 +5,11 @@ import type { CopiedPart } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import { removeAll } from "../../../runtime/lib/files.ts";
+import { isWithin } from "../../../runtime/lib/paths.ts";
 import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { LiveCopy } from "../../../runtime/volumes/live_copy.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
+import { directoriesAmong as directoriesOnDisk } from "../volumes/directory_copies.ts";
 import type { VolumeContent } from "../volumes/volume_content.ts";
 import type { BackedUpVolume } from "./backup_records.ts";
 import { makeDataDirectory } from "./restic.ts";
@@ -30,7 +32,8 @@ export async function copiedContent(
   const sources = new Map<string, VolumeContent>();
   const skipped: CopiedPart[] = [];
   for (const [id, all] of Map.groupBy(parts, ({ sourceId }) => sourceId)) {
-    const { content } = await open({ id, name: all[0].sourceName });
+    // The name says which volume is shown as being restored, and that is not the source.
+    const { content } = await open({ id, name });
     const paths = all.flatMap(({ sourceSubpath }) => sourceSubpath ? `/${sourceSubpath}` : []);
     const directories = ["/", ...paths.length > 0 ? await content.directoriesAmong?.(paths) ?? [] : []];
     skipped.push(...all.filter(({ sourceSubpath }) => !directories.includes(`/${sourceSubpath}`)));
@@ -47,11 +50,8 @@ export async function copiedContent(
   const [own] = await manager.volumes((each) => each === name);
   const present = own?.path;
   if (present === undefined) throw refusal(name, "its present data cannot be read");
-  const sizes = contents.map(({ sizeBytes = 0 }) => sizeBytes);
-  const sizeBytes = sizes.reduce(
-    (sum, bytes) => sum + bytes,
-    isWhole ? 0 : await volumeSize(present, signal),
-  );
+  const scratchBytes = contents.reduce((sum, { sizeBytes = 0 }) => sum + sizeBytes, 0);
+  const sizeBytes = scratchBytes + (isWhole ? 0 : await volumeSize(present, signal));
 
   /** Copies the files that stay. The services pause for the end of that, so a database among them is consistent. */
   const keepOthers = async (data: string, signal: AbortSignal): Promise<void> => {
@@ -67,10 +67,11 @@ export async function copiedContent(
   const fill = async (dir: string, failed?: AbortSignal): Promise<void> => {
     using scope = new AbortScope([signal, failed]);
     const data = await Deno.realPath(await makeDataDirectory(dir));
-    if (!isWhole) await keepOthers(data, scope.signal);
     // The source's other files, such as its `.env`, never enter the volume.
     const scratch = (id: string) => `${dir}/sources/${[...sources.keys()].indexOf(id)}`;
     for (const [id, content] of sources) await content.fill(scratch(id), scope.signal);
+    // The files that stay are read as late as possible, because the new data lacks later changes to them.
+    if (!isWhole) await keepOthers(data, scope.signal);
     for (const { subpath, sourceId, sourceSubpath } of copied) {
       const target = await makeDirectoryBelow(data, { subpath, name });
       using copy = new LiveCopy(posix.join(scratch(sourceId), "data", sourceSubpath), { target, root: data });
@@ -78,10 +79,21 @@ export async function copiedContent(
     }
     await removeAll(`${dir}/sources`);
   };
-  const directoriesAmong = (paths: readonly string[]) =>
-    Promise.resolve(paths.filter((path) => copied.some(({ subpath }) => path === `/${subpath}`)));
+  const directoriesAmong = async (paths: readonly string[]) => {
+    const found: string[] = [];
+    for (const path of paths) {
+      const part = copied.findLast(({ subpath }) => isWithin(path, `/${subpath}`));
+      const inSource = part &&
+        posix.resolve("/", part.sourceSubpath, posix.relative(`/${part.subpath}`, path));
+      const among = part && inSource
+        ? await sources.get(part.sourceId)?.directoriesAmong?.([inSource])
+        : await directoriesOnDisk([path], present);
+      if (among?.length) found.push(path);
+    }
+    return found;
+  };
   const { workload, target } = own;
-  return { content: { workload, target, sizeBytes, directoriesAmong, fill }, warnings };
+  return { content: { workload, target, sizeBytes, scratchBytes, directoriesAmong, fill }, warnings };
 }
 
 /** Creates a directory below `root`, in files that a workload has written. Throws at a symbolic link. */

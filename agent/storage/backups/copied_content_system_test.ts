@@ -22,6 +22,7 @@ const SOURCE = { ".env": "production", "db[1]/rows": "orders", "app.conf": "prod
 /** Copies parts of SOURCE, given as `[sourceSubpath, subpath]`, over the files in `root/present`. */
 async function copy(root, pairs, whilePaused = () => {}) {
   const source = {
+    sizeBytes: 1_000,
     directoriesAmong: (paths) => Promise.resolve(paths.filter((path) => path === "/db[1]")),
     fill: (dir) => Promise.resolve(writeFiles(`${dir}/data`, SOURCE)),
   };
@@ -42,7 +43,7 @@ async function copy(root, pairs, whilePaused = () => {}) {
   });
   await content.fill(`${root}/new`);
   assert.deepEqual(readdirSync(`${root}/new`), ["data"]);
-  return { files: readFiles(`${root}/new/data`), warnings };
+  return { files: readFiles(`${root}/new/data`), warnings, content };
 }
 
 Deno.test("a copied directory replaces its place, and all other files stay as of the pause", async () => {
@@ -50,7 +51,17 @@ Deno.test("a copied directory replaces its place, and all other files stay as of
   const own = { ".env": "staging", "app.conf": "staging", "db1/rows": "mine" };
   writeFiles(`${temporary.path}/present`, { ...own, "db[1]/old": "test data" });
   const late = () => writeFiles(`${temporary.path}/present`, { "db1/log": "late", "db[1]/log": "late" });
-  assert.deepEqual(await copy(temporary.path, [["db[1]", "db[1]"], ["app.conf", "app.conf"]], late), {
+  const { content, ...result } = await copy(
+    temporary.path,
+    [["db[1]", "db[1]"], ["app.conf", "app.conf"]],
+    late,
+  );
+  assert.equal(content.scratchBytes, 1_000);
+  assert.deepEqual(await content.directoriesAmong(["/db[1]", "/db[1]/old", "/db1", "/absent"]), [
+    "/db[1]",
+    "/db1",
+  ]);
+  assert.deepEqual(result, {
     files: { ...own, "db1/log": "late", "db[1]/rows": "orders" },
     warnings: ["app.conf is not a directory in the backup, and stays as it is"],
   });

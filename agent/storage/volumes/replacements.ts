@@ -89,8 +89,9 @@ export class Replacements {
       dataBytes: content.sizeBytes ?? 0,
     })));
     const names = volumes.map(({ register }) => `"${register.name}"`).join(" and ");
+    const scratchBytes = Math.max(0, ...restores.map(({ content }) => content.scratchBytes ?? 0));
     await requireFree(
-      volumes.reduce((sum, { dataBytes }) => sum + dataBytes, 0),
+      volumes.reduce((sum, { dataBytes }) => sum + dataBytes, scratchBytes),
       `restore ${volumes.length === 1 ? "volume" : "volumes"} ${names}`,
     );
     for (const { register } of volumes.filter(({ register }) => hasImage(register))) {
@@ -124,7 +125,7 @@ export class Replacements {
     ) {
       const { name, copyId: oldCopyId, mirroring } = register;
       const copy = nextCopy(register, randomId());
-      await requireFree(sizeBytes, `restore volume "${name}"`);
+      await requireFree(sizeBytes + (content.scratchBytes ?? 0), `restore volume "${name}"`);
       const volume = { workload, target, name, copy, createdAtMs: nowMs() };
       const image = await createCopy(volume, { store, copies, content, mirroring });
       if (image) {

@@ -5,6 +5,8 @@ import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 export interface VolumeContent extends Pick<StoredVolume, "workload" | "target"> {
   /** Disk space that the data needs in bytes, if known. */
   sizeBytes?: number;
+  /** Further space on this node's disk that {@linkcode fill} needs while it runs, in bytes. */
+  scratchBytes?: number;
   /** The services that will use the volume, if their applications are not stored yet. */
   services?: readonly Service[];
   /**
