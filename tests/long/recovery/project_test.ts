@@ -1,9 +1,7 @@
 /** Part of `make test-long NAME=recovery`: a covered project with real PostgreSQL outlives its owner's chores, its home and its cluster. */
 import assert from "node:assert/strict";
-import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import { FAILS } from "../../../runtime/managed_directories/testing.ts";
 import { boot, failWithLogs, untilProtected } from "../../e2e/site/machines.ts";
-import { invocation } from "../../e2e/support/deno_args.ts";
 import { joinAddress, step } from "../../e2e/support/live_cluster.ts";
 import { volumesOn } from "../../e2e/support/mirrored_volumes.ts";
 import { DiskNode } from "../../support/disk_node.ts";
@@ -12,7 +10,7 @@ import { ociLayoutTar } from "../../support/images.ts";
 import { TestLan } from "../../support/lan.ts";
 import { postgresImage } from "../../support/postgres.ts";
 import { makeStateDir } from "../../support/state_dir.ts";
-import { DEADLINE_MS } from "../../support/until.ts";
+import { typed } from "./typed.ts";
 
 const COMPOSE = `services:
   db:
@@ -209,20 +207,6 @@ Deno.test("a covered project outlives its owner's chores, its home and its clust
     assert.match(await typed(fresh, "hypercore backup list notes/app:/var/lib/postgresql/data"), /\bnote\n/);
   });
 });
-
-/** Runs root's commands on a machine, and returns their output. Throws it at the first one that fails. */
-async function typed({ agent }: DiskNode, script: string): Promise<string> {
-  const program = commandLine`${invocation([]).flat()}`;
-  const { code, stdout, stderr } = await agent.host.runCommand({
-    program: "bash",
-    args: ["-ec", `hypercore() { (cd . && ${program} "$@"); }\n${script}`],
-    env: agent.cliEnv(),
-    timeoutMs: 3 * DEADLINE_MS,
-  });
-  console.log(`${agent.name}# ${script}\n${stderr}${stdout}`);
-  assert.equal(code, 0, stdout + stderr);
-  return stdout;
-}
 
 function sql({ agent }: DiskNode, statement: string): Promise<string> {
   return agent.ok("exec", "shop/db", "psql", "-Atc", statement);
