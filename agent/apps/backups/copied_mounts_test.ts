@@ -1,14 +1,21 @@
 import assert from "node:assert/strict";
-import { create } from "@bufbuild/protobuf";
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { AppFoldersSchema, ServiceReleaseSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { copiedMounts } from "./copied_mounts.ts";
+import { type CopiedMount, copiedMounts, type Mounting } from "./copied_mounts.ts";
 
 /** Returns an application with one service. A mount is `VOLUME[/SUBPATH]:TARGET[:ro]`. */
-function application(name, lines, { directories = {}, declared = [] } = {}) {
+function application(
+  name: string,
+  lines: string[],
+  { directories = {}, declared = [] }: {
+    directories?: MessageInitShape<typeof AppFoldersSchema>;
+    declared?: string[];
+  } = {},
+): Mounting {
   const mounts = lines.map((line) => {
     const [place, target, mode] = line.split(":");
     const [source, ...rest] = place.split("/");
-    return { type: "volume", source, subpath: rest.join("/"), target, readOnly: mode === "ro" };
+    return { type: "volume" as const, source, subpath: rest.join("/"), target, readOnly: mode === "ro" };
   });
   return {
     name,
@@ -18,7 +25,7 @@ function application(name, lines, { directories = {}, declared = [] } = {}) {
   };
 }
 
-function managed(name, lines) {
+function managed(name: string, lines: string[]) {
   const volume = `${name}.srv.${name}--node`, folder = `/srv/${name}`;
   const home = { folder, readPaths: ["compose.yaml", "config/app.env"] };
   return application(name, lines.map((line) => line.replace(/^\./, volume)), {
@@ -26,9 +33,10 @@ function managed(name, lines) {
   });
 }
 
-function plan(source, target, backedUp = source.volumes) {
+function plan(source: Mounting, target: Mounting, backedUp = source.volumes) {
   const { copied, left } = copiedMounts(source, { target, backedUp });
-  const text = ({ volume, subpath }) => [volume.replace(/\.srv.*/, ""), subpath].filter(Boolean).join("/");
+  const text = ({ volume, subpath }: CopiedMount["source"]) =>
+    [volume.replace(/\.srv.*/, ""), subpath].filter(Boolean).join("/");
   return { copied: copied.map(({ source, target }) => `${text(source)} > ${text(target)}`), left };
 }
 
@@ -71,7 +79,7 @@ Deno.test("of a managed directory, only what services write is copied, and never
 });
 
 Deno.test("a managed directory fills the volumes of an application that was deployed from elsewhere", () => {
-  const origins = [{ volume: "test.project--folder", kind: "project", path: "." }];
+  const origins = [{ volume: "test.project--folder", kind: "project" as const, path: "." }];
   const target = application("test", ["test.data:/db", "test.project--folder:/app"], {
     directories: { origins },
   });

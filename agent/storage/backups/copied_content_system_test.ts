@@ -1,17 +1,21 @@
 import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
 import { mkdtempDisposableSync, readdirSync } from "node:fs";
 import { dirname } from "node:path";
-import { copiedContent } from "./copied_content.ts";
+import { CopiedPartSchema } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
+import { fake } from "../../../tests/support/fake.ts";
+import type { VolumeContent } from "../volumes/volume_content.ts";
+import { copiedContent, type CopiedContentOptions } from "./copied_content.ts";
 
-function writeFiles(root, files) {
+function writeFiles(root: string, files: Record<string, string>) {
   for (const [path, text] of Object.entries(files)) {
     Deno.mkdirSync(dirname(`${root}/${path}`), { recursive: true });
     Deno.writeTextFileSync(`${root}/${path}`, text);
   }
 }
 
-function readFiles(root) {
-  const paths = readdirSync(root, { recursive: true }).filter((path) =>
+function readFiles(root: string) {
+  const paths = readdirSync(root, { recursive: true, encoding: "utf8" }).filter((path) =>
     Deno.lstatSync(`${root}/${path}`).isFile
   );
   return Object.fromEntries(paths.map((path) => [path, Deno.readTextFileSync(`${root}/${path}`)]));
@@ -20,25 +24,24 @@ function readFiles(root) {
 const SOURCE = { ".env": "production", "db[1]/rows": "orders", "app.conf": "production" };
 
 /** Copies parts of SOURCE, given as `[sourceSubpath, subpath]`, over the files in `root/present`. */
-async function copy(root, pairs, whilePaused = () => {}) {
-  const source = {
+async function copy(root: string, pairs: string[][], whilePaused = () => {}) {
+  const source: VolumeContent = {
+    workload: "web",
+    target: "/",
     sizeBytes: 1_000,
     directoriesAmong: (paths) => Promise.resolve(paths.filter((path) => path === "/db[1]")),
     fill: (dir) => Promise.resolve(writeFiles(`${dir}/data`, SOURCE)),
   };
   const { content, warnings } = await copiedContent("staging", {
-    parts: pairs.map(([sourceSubpath, subpath]) => ({
-      sourceId: "p",
-      sourceSubpath,
-      subpath,
-      label: subpath,
-    })),
+    parts: pairs.map(([sourceSubpath, subpath]) =>
+      create(CopiedPartSchema, { sourceId: "p", sourceSubpath, subpath, label: subpath })
+    ),
     open: () => Promise.resolve({ content: source }),
-    manager: {
+    manager: fake<CopiedContentOptions["manager"]>({
       volumes: () => Promise.resolve([{ path: `${root}/present`, workload: "web", target: "/" }]),
       usersOf: () => [{ id: "web" }],
-      whilePaused: (_ids, work) => (whilePaused(), work(new AbortController().signal)),
-    },
+      whilePaused: (_ids, work) => (whilePaused(), work(new AbortController().signal, () => assert.fail())),
+    }),
     signal: new AbortController().signal,
   });
   await content.fill(`${root}/new`);
@@ -57,7 +60,7 @@ Deno.test("a copied directory replaces its place, and all other files stay as of
     late,
   );
   assert.equal(content.scratchBytes, 1_000);
-  assert.deepEqual(await content.directoriesAmong(["/db[1]", "/db[1]/old", "/db1", "/absent"]), [
+  assert.deepEqual(await content.directoriesAmong?.(["/db[1]", "/db[1]/old", "/db1", "/absent"]), [
     "/db[1]",
     "/db1",
   ]);
