@@ -71,13 +71,14 @@ Deno.test("secrets reach only the containers that use them, on any node, and cha
     { name: "site", template: { imageRef: "web:1", constraints: ["node.name=n2"], secretEnv } },
     { name: "cache", template: { imageRef: "cache:1", memory: 64 } },
   ];
-  const deploy = async (subject) => {
+  const deploy = async (subject: string) => {
     const request = { application: { name: "shop", services }, commit: { id: "1234567890", subject } };
-    const [{ event: { value: plan } }] = await Array.fromAsync(clientOf(n1, AppService).deploy(request));
+    const [{ event }] = await Array.fromAsync(clientOf(n1, AppService).deploy(request));
+    assert(event.case === "plan");
     await untilRecordsAgree(cluster.nodes);
-    return plan.changes.map(({ service, action }) => `${action} ${service}`).sort().join();
+    return event.value.changes.map(({ service, action }) => `${action} ${service}`).sort().join();
   };
-  const cli = async (...args) =>
+  const cli = async (...args: string[]) =>
     (await runCli([...args, "--api", `127.0.0.1:${n1.running.apiAddress.port}`])).out;
   await deploy("Open the shop");
   await set(n1, "api", "api-value");

@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
+import { fake } from "../../../tests/support/fake.ts";
+import type { StoredRecord } from "../records/core/record.ts";
 import { isOutdated, stampOf } from "./secret_stamps.ts";
 
-const secret = (byte, atMs = 0) => ({ contentHash: Uint8Array.of(byte), atMs });
+const secret = (byte: number, atMs = 0) => fake<StoredRecord>({ contentHash: Uint8Array.of(byte), atMs });
 
 Deno.test("only a running process with another value is outdated, whatever the clocks say", () => {
   const state = {
