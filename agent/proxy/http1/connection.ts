@@ -63,8 +63,6 @@ export class Http1Connection implements Connection, Watched {
   /** Whether the complete request body is sent to the upstream together with the head. */
   #isWhole = false;
   #accept = "";
-  /** The id to add to the request; absent if it has one. */
-  #newId?: string;
   #closed = false;
   /**
    * Whether a write of the request body to the upstream is pending. That write may still read from the client
@@ -252,9 +250,6 @@ export class Http1Connection implements Connection, Watched {
     const headBytes = headEnd - source.start;
     if (!kept) {
       if (accessLog !== undefined) this.#tally.request = loggedRequest(request, source.buffer);
-      const givenId = this.#client.hop ? "" : request.find(source.buffer, REQUEST_ID);
-      this.#newId = givenId === undefined ? crypto.randomUUID() : undefined;
-      this.#tally.id = givenId ?? this.#newId!;
       counters.bytesIn += headBytes;
       this.#requestEnd = headEnd;
     }
@@ -275,7 +270,9 @@ export class Http1Connection implements Connection, Watched {
     const hasBody = request.hasBody && !isWhole;
     const upgrade = request.upgrade && !hasBody && request.minor === 1;
     const forwarding = this.#router.forwarding(route.upstream, route);
-    const requestId = admission?.requestEdits?.removes(REQUEST_ID) ? undefined : this.#newId;
+    const keepsId = request.find(source.buffer, REQUEST_ID) !== undefined ||
+      admission?.requestEdits?.removes(REQUEST_ID);
+    const requestId = keepsId ? "" : this.#tally.id;
     const headLength = rewriteRequest(out, source.buffer, request, {
       forwarding,
       upgrade,

@@ -41,8 +41,8 @@ export function forwardingFields(origin: Origin, host: string): string {
 
 /**
  * Writes the request head for the upstream into `out`, which must be large enough. Returns the number of
- * bytes written. `options.target`, if set, replaces the request target. `options.requestId` is added
- * as `X-Request-Id`.
+ * bytes written. `options.target`, if set, replaces the request target. `options.requestId`, unless
+ * empty, is added as `X-Request-Id`.
  */
 export function rewriteRequest(
   out: Uint8Array,
@@ -78,7 +78,7 @@ export function rewriteRequest(
     runEnd = lineEnd(buffer, head.valueEnd(i));
   }
   at = putBytes(out, at, buffer, runStart, runEnd);
-  if (options.requestId !== undefined) {
+  if (options.requestId) {
     at = putText(out, putText(out, putText(out, at, "X-Request-Id: "), options.requestId), "\r\n");
   }
   head.forwardingAt = at;

@@ -56,13 +56,13 @@ export interface RoutedRequest {
 }
 
 /**
- * Validates and routes an HTTP/2 request. Adds `newId` as its request id. Returns a promise if the host name has rules. Throws {@linkcode
+ * Validates and routes an HTTP/2 request. Adds `requestId` unless the request has an id. Returns a promise if the host name has rules. Throws {@linkcode
  * HttpError} with status 400, 404, 413, 414, 421, 431, 501 or 503, and the errors of {@linkcode admit}.
  */
 export function routeRequest(
   request: Request,
   { context, client }: { context: WorkerContext; client: ClientInfo },
-  newId?: string,
+  requestId: string,
 ): RoutedRequest | Promise<RoutedRequest> {
   const { limits, routes } = context;
   const { method, headers } = request;
@@ -71,7 +71,7 @@ export function routeRequest(
   if (method.length + path.length > limits.maxRequestLineBytes) {
     throw new HttpError(414, `the request line is longer than ${limits.maxRequestLineBytes} bytes`);
   }
-  const fields = fieldLines(headers, limits.maxHeaders) + (newId ? `${REQUEST_ID}: ${newId}\r\n` : "");
+  const fields = fieldLines(headers, limits.maxHeaders, requestId);
   const authority = parseAuthority(host);
   const hostField = headers.get("host");
   if (hostField !== null && hostField.toLowerCase() !== host.toLowerCase()) {
@@ -195,8 +195,9 @@ export function loggedHttp2Request(
 ): LoggedRequest {
   const [, host = "", target = ""] = /^\w+:\/\/([^/?#]*)(.*)$/s.exec(url) ?? [];
   const referer = headers.get("referer") ?? "", userAgent = headers.get("user-agent") ?? "";
+  const givenId = headers.get(REQUEST_ID) ?? undefined;
   const { clientAddress } = requestOrigin(headers, host, options);
-  return { clientAddress, host, method, target, protocol: "HTTP/2.0", referer, userAgent };
+  return { clientAddress, host, method, target, protocol: "HTTP/2.0", referer, userAgent, givenId };
 }
 
 /**
@@ -230,16 +231,17 @@ export function isForwarding(name: string): boolean {
 }
 
 /** Returns the header lines to forward to the upstream. Throws {@linkcode HttpError}: 400, 431. */
-function fieldLines(headers: Headers, maxHeaders: number): string {
+function fieldLines(headers: Headers, maxHeaders: number, requestId: string): string {
   let text = "";
   let count = 0;
   for (const [name, value] of headers) {
     if (++count > maxHeaders) throw new HttpError(431, `more than ${maxHeaders} header fields`);
     if (!isEach(name, TOKEN) || /[\r\n\0]/.test(value)) throw new HttpError(400, "malformed header field");
     if (DROPPED.has(name) || isForwarding(name)) continue;
+    if (name === REQUEST_ID) requestId = "";
     text += `${name}: ${value}\r\n`;
   }
-  return text;
+  return requestId === "" ? text : `${text}${REQUEST_ID}: ${requestId}\r\n`;
 }
 
 function parseLength(value: string | null): number {

@@ -12,7 +12,6 @@ import { ownResponse } from "../own_responses.ts";
 import { newCookie } from "../routing/replica_set.ts";
 import { workloadOf } from "../routing/route_table.ts";
 import { mayWait, Wait } from "../routing/waiting.ts";
-import { REQUEST_ID } from "../telemetry/access_log.ts";
 import { CAUSES, RequestTally } from "../telemetry/request_tally.ts";
 import { Exchange } from "../upstream/exchange.ts";
 import { grpcFailure, isGrpc } from "./grpc_status.ts";
@@ -63,8 +62,6 @@ export class Http2Stream implements Watched {
   readonly #context: WorkerContext;
   readonly #response = new ResponseHead();
   readonly #tally: RequestTally;
-  /** The id to add to the request; absent if it has one. */
-  readonly #newId?: string;
   #exchange?: Exchange;
   #wait?: Wait;
   #requestBody?: RequestBody;
@@ -80,7 +77,6 @@ export class Http2Stream implements Watched {
     this.#context = options.context;
     this.#tally = new RequestTally(this.#context, options.client);
     this.#tally.start();
-    this.#tally.id = request.headers.get(REQUEST_ID) ?? (this.#newId = crypto.randomUUID());
     if (this.#context.accessLog !== undefined) this.#tally.request = loggedHttp2Request(request, options);
   }
 
@@ -145,7 +141,7 @@ export class Http2Stream implements Watched {
     const { request, options: { isCrowded } } = this;
     if (isCrowded) throw new HttpError(503, "the connection has reached its stream limit");
     if (request.body) this.#requestBody ??= new RequestBody(request.body);
-    const found = routeRequest(request, this.options, this.#newId);
+    const found = routeRequest(request, this.options, this.#tally.id);
     const routed = found instanceof Promise ? await found : found;
     this.#tally.service = workloadOf(routed.route);
     if (routed.route.isHttp2) throw this.options.refuseHttp2();

@@ -25,6 +25,8 @@ export interface LoggedRequest {
   protocol: string;
   referer: string;
   userAgent: string;
+  /** The request id that the client, or a proxy in front of this one, has sent. */
+  givenId?: string;
 }
 
 /** Properties of a response for the access log. */
@@ -107,6 +109,7 @@ export function loggedRequest(head: RequestHead, buffer: Uint8Array): LoggedRequ
     protocol: `HTTP/1.${head.minor}`,
     referer: fields.referer,
     userAgent: fields["user-agent"],
+    givenId: head.find(buffer, REQUEST_ID),
   };
 }
 

@@ -27,7 +27,7 @@ export class RequestTally {
   status = 0;
   /** Properties of the request. They cost time to extract, so they are needed only if it {@linkcode isLogged}. */
   request?: LoggedRequest;
-  /** Value of the `X-Request-Id` field that the workload gets. */
+  /** Id that the workload gets in `X-Request-Id`, unless the request has that field. */
   id = "";
   /** Id of the service or standalone workload that the request is for, once that is known. */
   service?: string;
@@ -49,13 +49,14 @@ export class RequestTally {
   reset(): void {
     this.status = this.bytes = 0;
     this.request = this.service = this.respondedMs = undefined;
-    this.id = this.cause = "";
+    this.cause = "";
     this.#isBroken = this.#isCounted = false;
   }
 
-  /** Starts measuring the duration of the request. */
+  /** Starts measuring the duration of the request, and gives it an id. */
   start(): void {
     this.startedMs = this.context.now();
+    if (this.client.hop === undefined) this.id = crypto.randomUUID();
   }
 
   /** Counts bytes that were sent to the client. */
@@ -112,7 +113,8 @@ export class RequestTally {
   }
 
   #log(request: LoggedRequest, durationMs: number, { route, sentMs }: Partial<Attempt> = {}): void {
-    const { context: { accessLog, counters }, client: { hostPort }, service, bytes, id } = this;
+    const { context: { accessLog, counters }, client: { hostPort }, service, bytes } = this;
+    const id = request.givenId ?? this.id;
     const waitedMs = sentMs === undefined ? durationMs : sentMs - this.startedMs;
     const kind = this.#hasFailed ? "failed" : this.isSlow ? "slow" : undefined;
     const cause = this.cause || (this.status === 0 ? CAUSES.left : kind && this.#causeAfter(waitedMs)) || "";
