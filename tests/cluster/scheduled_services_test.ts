@@ -99,7 +99,7 @@ Deno.test("a scheduled service runs only what its application has released", asy
     assert.match(await cli("scale", "cleanup=1"), /has a schedule instead of replicas/);
     assert.deepEqual(await nextRuns(), [V1]);
     assert.match(await cli("ps"), /shop\/cleanup .* next run .*, last completed/);
-    await succeeds("logs", "cleanup");
+    assert.match(await cli("logs", "cleanup"), /^(hypercore: shop-cleanup-run-\w+ has no log\n)?exit 0$/);
   });
 
   await t.step("a run is missed during a rollout, and no schedule follows a failed build", async () => {

@@ -193,12 +193,9 @@ export class Selection {
   /** Returns the names of the selected workloads, and of the selected replicas that should run. */
   currentNames(): string[] {
     const replicas = this.applications.flatMap((application) => this.#replicasOf(application));
-    // A service's name is always needed, because the names of its runs do not match it.
-    const schedules = [...this.#schedules].filter(([id, name]) =>
-      name.includes("/") || runsOf(id, this.#options.core).length === 0
-    );
+    const withoutRuns = [...this.#schedules].filter(([id]) => runsOf(id, this.#options.core).length === 0);
     const names = [...this.#workloads.values(), ...replicas].map(({ name }) => name);
-    return [...names, ...schedules.map(([, name]) => name)];
+    return [...names, ...withoutRuns.map(([, name]) => name)];
   }
 
   /**
@@ -206,7 +203,8 @@ export class Selection {
    * `names`.
    */
   requireEachIn(names: readonly string[]): void {
-    const empty = this.#groups.find((text) => !names.some((name) => includes(text, name)));
+    const known = [...names, ...this.#schedules.values()];
+    const empty = this.#groups.find((text) => !known.some((name) => includes(text, name)));
     if (empty === undefined) return;
     const { application, service, slot } = parseServiceName(empty) ?? { application: empty };
     const services = new Set(this.#options.apps.releases(application).map(({ service }) => service.name));
