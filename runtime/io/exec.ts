@@ -19,6 +19,7 @@ import { TaskProcess } from "./task_process.ts";
 /** Timeout for deleting an exec process that failed to start, in milliseconds. */
 const UNDO_TIMEOUT_MS = 10_000;
 
+const SIGINT = 2;
 const SIGKILL = 9;
 
 /** Prefix of the exec ids of health checks. */
@@ -172,7 +173,10 @@ export async function startExec(
   // For an exec in a virtual machine, the process on the host is only a relay that forwards the streams. Its
   // process group contains only the relay's own helpers, so always kill the whole group.
   const endsGroup = relay !== undefined || options.endsGroup === true;
-  return openSession({ process, pid, tty, stdin, stdout, stderr, endsGroup }, context);
+  return openSession(
+    { process, pid, tty, stdin, stdout, stderr, endsGroup, isRelay: relay !== undefined },
+    context,
+  );
 }
 
 /**
@@ -235,17 +239,20 @@ async function cleanUp({ directory, execId, relay, log }: ExecContext): Promise<
 }
 
 /**
- * Kills the process group of a running exec process. Container runtimes start each exec process in a new
- * group.
+ * Sends a signal, by default SIGKILL, to the process group of a running exec process, and returns whether it could.
+ * Container runtimes start each exec process in a new group.
  */
 export async function killGroup(
   { containerId, execId }: TaskProcess,
-  { pid, log }: { pid: number; log: Log },
-): Promise<void> {
+  { pid, log, signal = "SIGKILL" }: { pid: number; log: Log; signal?: Deno.Signal },
+): Promise<boolean> {
   try {
-    if (await isProcessOf(containerId, pid)) Deno.kill(-await ownGroupOf(pid), "SIGKILL");
+    if (!await isProcessOf(containerId, pid)) return false;
+    Deno.kill(-await ownGroupOf(pid), signal);
+    return true;
   } catch (error) {
     log.debug("a process that exec started has disappeared", { containerId, execId, error: reasonOf(error) });
+    return false;
   }
 }
 
@@ -299,6 +306,8 @@ export interface ExecSessionOptions extends PipedProcessOptions {
   stopWaiting: () => void;
   /** Whether disposal kills the whole process group. */
   endsGroup: boolean;
+  /** Whether the process stands in for one in a virtual machine. */
+  isRelay?: boolean;
   isResumed?: boolean;
   /** Removes the session's files. */
   cleanUp: () => Promise<void>;
@@ -324,6 +333,16 @@ export class ExecSession extends PipedProcess {
   /** Resolves once all resources of the session are released in containerd, kernel and file system. */
   get finished(): Promise<void> {
     return this.#finished;
+  }
+
+  /**
+   * Sends a signal to the process. SIGINT goes to its whole group, as from a terminal, because a shell that waits for a
+   * pipeline neither exits on that signal nor passes it on.
+   */
+  override async kill(signal: number): Promise<void> {
+    const { process, pid, log, isRelay } = this.#options;
+    const isForGroup = signal === SIGINT && !isRelay && !this.hasEnded;
+    if (!isForGroup || !await killGroup(process, { pid, log, signal: "SIGINT" })) await super.kill(signal);
   }
 
   /** Kills the process and waits until all its resources are released. */

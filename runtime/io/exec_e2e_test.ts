@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { MAX_DETACHED_EXECS } from "./execs.ts";
+import { assertSettles } from "../../tests/support/deadline.ts";
 import { until as eventually } from "../../tests/support/until.ts";
 import { anyJson, RUNTIME_PROCESS_TYPE_URL } from "../containerd/any.ts";
 import type { ProcessSession } from "../engine.ts";
@@ -8,6 +9,7 @@ import { MAX_DRAIN_BYTES } from "./piped_process.ts";
 import { finish, IoBench, isError, MAX_TEST_EXECS, text, until } from "./testing.ts";
 
 const SLEEP = { args: ["sleep", "1000"] };
+const SIGINT = 2;
 const SIGTERM = 15;
 const SHELL = { args: ["sh"], stdin: true, endsGroup: true, healthCheck: "shell" } as const;
 
@@ -99,6 +101,15 @@ Deno.test("exec", async (t) => {
       session.kill(0).then(() => bench.io.exec(id, { args: ["true"] })).then((s) => s.kill(99)),
       isError("invalid"),
     );
+  });
+
+  await t.step("interrupts all processes of a pipeline", async () => {
+    const session = await bench.io.exec(id, {
+      args: sh("trap : INT; sleep 1000 | sh -c 'echo ready; exec sleep 1000'"),
+    });
+    await until(session.output[Symbol.asyncIterator](), /ready/);
+    await session.kill(SIGINT);
+    assert.equal(await assertSettles(session.exitCode, "the pipeline ends"), 130);
   });
 
   await t.step("returns 126 or 127 for a command that cannot be run", async () => {

@@ -72,6 +72,7 @@ export async function exec(words: readonly string[], options: ExecCommandOptions
       stdin,
       tty,
       proxySignals: true,
+      endsAtSecondInterrupt: true,
       detachKeys,
       connect: (input, signal) => call(api, messages(start, input), io, signal),
     });

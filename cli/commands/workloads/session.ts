@@ -32,6 +32,8 @@ export interface SessionOptions {
    */
   tty: boolean;
   proxySignals: boolean;
+  /** Whether a second SIGINT ends the session, even if the process has received the first one. */
+  endsAtSecondInterrupt?: boolean;
   detachKeys: readonly number[];
   /**
    * Calls the agent: sends the input and writes the output. Resolves to the exit code, or undefined if the agent ended
@@ -72,10 +74,12 @@ export async function runSession(options: SessionOptions): Promise<SessionEnd> {
     }
     if (options.tty) undo.push(io.onSignal("SIGWINCH", () => sendSize(io, input)));
     if (options.proxySignals && !raw) {
+      let interrupts = 0;
       for (const [name, value] of Object.entries(PROXIED_SIGNALS)) {
         undo.push(io.onSignal(name as Deno.Signal, () => {
           const isRepeated = input.urge(name, { case: "signal", value });
-          if (isRepeated) leave({ type: "exited", code: 128 + value });
+          const isFinal = name === "SIGINT" && options.endsAtSecondInterrupt && ++interrupts > 1;
+          if (isRepeated || isFinal) leave({ type: "exited", code: 128 + value });
         }));
       }
     } else if (!options.proxySignals) {

@@ -117,6 +117,25 @@ Deno.test("exec without a terminal forwards signals", async () => {
   assert.equal(result.code, 143);
 });
 
+Deno.test("a second Ctrl-C ends exec, although the process has received and ignored the first", async () => {
+  const received: number[] = [];
+  const workloads: FakeApi["workloads"] = {
+    async *exec(requests) {
+      for await (const { request } of requests) {
+        if (request.case === "signal") received.push(request.value);
+        yield { response: { case: "stdout", value: new TextEncoder().encode("running") } };
+        if (received.length > 1) yield { response: { case: "exitCode", value: 0 } };
+      }
+    },
+  };
+  const raise = new Map<string, () => void>();
+  const result = await against({ workloads }, ["exec", "w", "sleep", "9"], {
+    onListen: (signal, listener) => raise.set(signal, listener),
+    onOut: () => raise.get("SIGINT")!(),
+  });
+  assert.deepEqual([result.code, received[0]], [130, 2]);
+});
+
 Deno.test("a repeated signal ends a session that cannot forward it", async () => {
   const workloads: FakeApi["workloads"] = {
     async *exec(_requests, { signal }) {
