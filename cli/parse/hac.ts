@@ -60,7 +60,7 @@ export function parseHac(text: string): HacFile {
  * Returns undefined if no valid characters remain.
  */
 export function workloadName({ name = "" }: HacFile): string | undefined {
-  return name.toLowerCase().match(/[a-z0-9]+/g)?.join("-");
+  return name.normalize().toLowerCase().match(/[a-z0-9]+/g)?.join("-");
 }
 
 /** Returns a warning for each key of a parsed HAC file that Hypercore ignores, such as `hardware.drive`. */

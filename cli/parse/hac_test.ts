@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { runCli } from "../testing/run_cli.ts";
-import { hacWarnings, parseHac } from "./hac.ts";
+import { hacWarnings, parseHac, workloadName } from "./hac.ts";
 import { spawnRequest } from "../options/spawn.ts";
 
 Deno.test("an upstream hac.toml becomes a request for a VM; flags override it", () => {
@@ -57,4 +57,10 @@ Deno.test("spawn reads ./hac.toml when nothing else names an image", async () =>
     files: { "hac.toml": '[hardware]\nref = "web:7"' },
   });
   assert.match(err, /Cannot spawn "web:7"/);
+});
+
+Deno.test("a name in hac.toml does not depend on how its accents are encoded", () => {
+  const nameOf = (name: string) =>
+    workloadName(parseHac(`[spacecore]\nname = "${name}"\n[hardware]\nref = "web"`));
+  assert.deepEqual([nameOf("Caf\u00e9 1"), nameOf("Cafe\u0301 1")], ["caf-1", "caf-1"]);
 });
