@@ -24,8 +24,8 @@ import { realPath } from "./external_access.ts";
 /** Converts one key of a `build` section to command-line flags of the image builder. */
 type ReadArguments = (value: Value, project: Building) => string[];
 
-/** A project, plus the input files found so far for the build that is being read. */
-type Building = Project & { inputs: BuildInput[] };
+/** A project, plus the input files and secrets found so far for the build that is being read. */
+type Building = Project & { inputs: BuildInput[]; secrets: Record<string, string> };
 
 /** Names under which builders look for the Dockerfile of a context. */
 const DEFAULT_DOCKERFILES = ["Dockerfile", "dockerfile", "Containerfile"];
@@ -44,8 +44,10 @@ export const BUILD_FLAGS: Readonly<Record<string, ReadArguments>> = {
   args: (value, { variables }) =>
     [...entriesOf(value)].flatMap(([name, entry]) => {
       if (!isNull(entry)) return ["--build-arg", `${name}=${textOf(entry)}`];
-      // The build argument has no value in the Compose file, so pass only its name. The builder reads the
-      // value from its environment, which keeps the value out of the process list.
+      const ofFile = variables.ofFile(name);
+      if (ofFile !== undefined) return ["--build-arg", `${name}=${ofFile}`];
+      // Pass only the argument's name. The builder reads the value from the user's environment, which keeps
+      // the value out of the process list.
       variables.get(name, entry.path);
       return isOwnVariable(name) ? [] : ["--build-arg", name];
     }),
@@ -67,7 +69,13 @@ export const BUILD_FLAGS: Readonly<Record<string, ReadArguments>> = {
   shm_size: (value) => ["--shm-size", textOf(value)],
   cache_from: reaching("--cache-from", { except: IMAGE_CACHE }),
   cache_to: reaching("--cache-to"),
-  ssh: reaching("--ssh"),
+  ssh: (value, project) =>
+    [...entriesOf(value)].flatMap(([id, entry]) => {
+      const paths = textsOf(entry).flatMap((text) => text.split(",")).filter(Boolean)
+        .map((path) => project.variables.localPath(path, entry));
+      const text = paths.length === 0 ? id : `${id}=${paths.join()}`;
+      return reaching("--ssh")({ ...value, kind: "scalar", value: text }, project);
+    }),
   tags: withoutEffect,
   secrets: (value, project) => itemsOf(value).flatMap((item) => ["--secret", secretOf(item, project)]),
   ulimits: (value) =>
@@ -90,7 +98,7 @@ export function buildOf(
   value: Value,
   { image, project: whole }: { image: string; project: Project },
 ): ImageBuild {
-  const project: Building = { ...whole, inputs: [] };
+  const project: Building = { ...whole, inputs: [], secrets: {} };
   const given: string[] = [];
   for (const [key, entry] of entriesOf(value)) {
     if (
@@ -101,7 +109,7 @@ export function buildOf(
   }
   const context = entryOf(value, "context");
   const folder = context === undefined
-    ? project.reaches.file(value.source.folder, value.path)
+    ? project.reaches.file(value.source.projectFolder, value.path)
     : contextOf(context, project);
   const inline = entryOf(value, "dockerfile_inline");
   const file = entryOf(value, "dockerfile");
@@ -124,6 +132,7 @@ export function buildOf(
     image,
     arguments: [...given, "--tag", image, folder],
     inputs: project.inputs,
+    ...Object.keys(project.secrets).length > 0 && { secrets: project.secrets },
     ...(inline !== undefined && { dockerfile: textOf(inline) }),
   };
 }
@@ -226,6 +235,13 @@ function secretOf(item: Value, project: Building): string {
   const id = fieldOf(target ?? item, target === undefined ? name : textOf(target));
   const variable = entryOf(definition, "environment");
   if (variable !== undefined) {
+    const ofFile = variable.source.variables.ofFile(textOf(variable));
+    if (ofFile !== undefined) {
+      // Rename the variable, so that a project cannot set the builder's PATH or LD_PRELOAD.
+      const renamed = `HYPERCORE_BUILD_SECRET_${Object.keys(project.secrets).length}`;
+      project.secrets[renamed] = ofFile;
+      return `id=${id},env=${renamed}`;
+    }
     variables.get(textOf(variable), variable.path); // Record that the project uses this variable. The builder reads the secret from its environment.
     return `id=${id},env=${fieldOf(variable, textOf(variable))}`;
   }

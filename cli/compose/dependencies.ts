@@ -36,6 +36,15 @@ function dependencyOf(service: string, options: Value): Dependency {
   return dependency;
 }
 
+/** Adds a dependency that a key such as `links` implies, unless the service already depends on that service. */
+export function implyDependency(
+  { dependsOn }: Service,
+  implied: Pick<Dependency, "service" | "restart">,
+): void {
+  if (dependsOn.some(({ service }) => service === implied.service)) return;
+  dependsOn.push(create(DependencySchema, { ...implied, condition: "started" }));
+}
+
 /** A converted service, with its key and section in the Compose file. */
 export interface ReadService {
   key: string;
@@ -50,10 +59,9 @@ export interface ReadService {
 export function linkServices(services: readonly ReadService[]): void {
   const names = new Map(services.map(({ key, service }) => [key, service.name]));
   for (const { section, service } of services) {
-    for (const link of ["links", "volumes_from"].flatMap((key) => itemsOf(entryOf(section, key)))) {
-      const [name] = textOf(link).split(":");
-      if (service.dependsOn.every((each) => each.service !== name)) {
-        service.dependsOn.push(create(DependencySchema, { service: name, condition: "started" }));
+    for (const key of ["links", "volumes_from"]) {
+      for (const item of itemsOf(entryOf(section, key))) {
+        implyDependency(service, { service: textOf(item).split(":")[0], restart: key === "links" });
       }
     }
     service.dependsOn = service.dependsOn.filter((dependency) => {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { errorOf, readFiles, type TestFiles } from "./testing.ts";
+import { readFiles, type TestFiles } from "./testing.ts";
 import type { ComposeInput } from "./types.ts";
 
 // All results are those of compose-go 2.16.1.
@@ -149,10 +149,151 @@ services:
     db: { image: "db:5", command: "infra" },
     o: { image: "o:3", command: "b", env: "A=a B=5" },
   });
-  const other = { ...files, "infra/compose.yaml": "services: {web: {image: x}}" };
-  assert.match(
-    await errorOf(other),
-    /^compose\.yaml:6:3: services\.web: the included file infra\/compose\.yaml:1 defines it differently/,
+});
+
+Deno.test("a file overrides and extends the services that it includes", async () => {
+  const { db, copy } = await servicesOf({
+    "compose.yaml": `
+include: [db/compose.yaml, late.yaml]
+services:
+  db: {environment: {B: main}, env_file: my.env, ports: !reset [], command: !override [main]}
+  copy: {extends: db, image: copy}
+`,
+    "db/compose.yaml": `
+name: other
+services:
+  db: {image: db, environment: {A: db, B: db}, env_file: my.env, ports: ["1:1"], volumes: ["./data:/data"]}
+`,
+    "late.yaml": `services: {db: {image: late, environment: {L: late}, ports: ["2:2"]}}`,
+    "db/my.env": "INNER=1",
+    "my.env": "OUTER=1",
+  });
+  const env = "A=db B=main INNER=1 L=late OUTER=1";
+  assert.deepEqual(db, { image: "db", env, command: "main", volumes: "shop.db.data:/data" });
+  assert.deepEqual(copy, { ...db, image: "copy" });
+});
+
+Deno.test("the default context of a build is the directory of the project that defines it", async () => {
+  const { builds } = await readFiles({
+    "compose.yaml": `
+include: [db/compose.yaml]
+services:
+  db: {build: {args: [A=1]}}
+  web: {extends: {file: db/base.yaml, service: db}}
+  other: {image: a, extends: {file: db/base.yaml, service: empty}}
+`,
+    "db/compose.yaml": "services: {db: {build: {target: one}}}",
+    "db/base.yaml": "services: {db: {build: {target: one}}, empty: }",
+  });
+  assert.deepEqual(builds.map((build) => build.arguments.at(-1)!.replace(/.*\/shop/, ".")), ["./db", "."]);
+});
+
+Deno.test("a variable without a value takes it from the .env of its included project", async () => {
+  const { db } = await servicesOf({
+    "compose.yaml": "include: [db/compose.yaml]",
+    "db/compose.yaml": "services: {db: {image: db, environment: [A], env_file: my.env}}",
+    "db/.env": "A=inner",
+    "db/my.env": "B=$A",
+  });
+  assert.equal(db.env, "A=inner B=inner");
+});
+
+Deno.test("a build gets arguments and secrets from .env, and SSH keys from beside its file", async () => {
+  const { builds: [build] } = await readFiles(
+    {
+      "compose.yaml": `
+services: {a: {build: {args: [FILE, SHELL], secrets: [token], ssh: {default: , key: id}}}}
+secrets: {token: {environment: TOKEN}}
+`,
+      ".env": "FILE=1\nSHELL=1\nTOKEN=hidden",
+    },
+    { environment: { SHELL: "2" } },
+  );
+  const folder = build.arguments.at(-1);
+  assert.equal(
+    build.arguments.slice(0, -3).join(" "),
+    "--build-arg FILE=1 --build-arg SHELL --secret id=token,env=HYPERCORE_BUILD_SECRET_0 " +
+      `--ssh default --ssh key=${folder}/id`,
+  );
+  assert.deepEqual(build.secrets, { HYPERCORE_BUILD_SECRET_0: "hidden" });
+});
+
+Deno.test("!reset applies to the extended service and to earlier files, and is not inherited", async () => {
+  const services = await servicesOf({
+    "compose.yaml": "services: {a: {image: a, command: first}, b: {image: b, command: kept}}",
+    "compose.override.yaml": `
+services:
+  base: {image: base, command: base}
+  a: {extends: base, command: !reset null}
+  b: {extends: a}
+`,
+  });
+  assert.deepEqual([services.a.command, services.b.command], [undefined, "kept"]);
+});
+
+Deno.test("an override may use another form of a key than the file before it", async () => {
+  const { application: { services: [{ dependsOn, template }] } } = await readFiles({
+    "compose.yaml": `
+services:
+  web:
+    image: a
+    depends_on: {db: {condition: service_healthy, required: false, restart: true}}
+    devices: ["/dev/a:/dev/x"]
+    volumes: ["data:/data"]
+  db: {image: db}
+networks: {default: {labels: {a: b}}}
+volumes: {data: {labels: [a=b]}}
+`,
+    "compose.override.yaml": `
+services: {web: {depends_on: [db], devices: [{source: /dev/b, target: /dev/x}]}}
+networks: {default: {labels: [c=d]}}
+volumes: {data: {labels: {c: d}}}
+`,
+  });
+  const [{ condition, optional, restart }] = dependsOn;
+  assert.deepEqual([condition, optional, restart], ["started", false, true]);
+  assert.match(template.devices.join(), /^\/dev\/b:\/dev\/x[^,]*$/);
+});
+
+Deno.test("a service restarts with those that it links to, or whose network it joins", async () => {
+  const { application } = await readFiles({
+    "compose.yaml": `
+services:
+  db: {image: a, volumes: [/data]}
+  linked: {image: a, links: ["db:alias"]}
+  joined: {image: a, network_mode: "service:db"}
+  mounting: {image: a, volumes_from: [db]}
+  explicit: {image: a, links: [db], depends_on: [db]}
+`,
+  });
+  const restarted = application.services.filter(({ dependsOn }) => dependsOn.some(({ restart }) => restart));
+  assert.deepEqual(restarted.map(({ name }) => name), ["linked", "joined"]);
+});
+
+Deno.test("the .env beside the file that COMPOSE_FILE names sets the remaining variables", async () => {
+  const { a } = await servicesOf({
+    ".env": "COMPOSE_FILE=live/compose.yaml\nA=outer",
+    "live/.env": "A=inner\nB=inner",
+    "live/compose.yaml": "services: {a: {image: $A-$B}}",
+  });
+  assert.equal(a.image, "outer-inner");
+});
+
+Deno.test("each variable of Compose that has no effect gets a note", async () => {
+  const { noteTexts } = await readFiles(
+    { "compose.yaml": "services: {a: {image: a}}", ".env": "COMPOSE_ENV_FILES=x\nCOMPOSE_COMPATIBILITY=1" },
+    {
+      environment: {
+        COMPOSE_PARALLEL_LIMIT: "1",
+        COMPOSE_MENU: "",
+        COMPOSE_PROFILES: "a",
+        COMPOSE_MINE: "1",
+      },
+    },
+  );
+  assert.deepEqual(
+    noteTexts.flatMap((text) => /^(\w+) has no effect/.exec(text)?.[1] ?? []),
+    ["COMPOSE_COMPATIBILITY", "COMPOSE_PARALLEL_LIMIT", "COMPOSE_ENV_FILES"],
   );
 });
 

@@ -28,6 +28,7 @@ import type { Project } from "./service_draft.ts";
 import { addServiceAccesses } from "./service_access.ts";
 import type { ComposeApplication, ComposeInput, ImageBuild } from "./types.ts";
 import { activeProfiles, isActive, orphanSetting, readModel } from "./outline.ts";
+import { noteUnusedSettings } from "./unused_settings.ts";
 import { entriesOf, entryOf, invalid, type Mapping, plain, textsOf, type Value } from "./value.ts";
 import { shareCopies } from "./volume_copies.ts";
 import { parseImageName } from "../../runtime/image/reference.ts";
@@ -86,6 +87,7 @@ export function readApplication(input: ComposeInput): ComposeApplication {
   completeRoutes(services, notes);
   settlePorts(services, notes);
   noteDefaults(services, project);
+  noteUnusedSettings(input, project);
   for (const name of variables.withheld) {
     notes.add({
       kind: "action",

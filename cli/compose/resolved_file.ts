@@ -75,7 +75,7 @@ function resolvedBuild(build: Value, variables: Variables): Section {
   const context = entryOf(build, "context");
   return {
     ...sectionOf(build),
-    context: context === undefined ? build.source.folder : contextOf(context),
+    context: context === undefined ? build.source.projectFolder : contextOf(context),
     additional_contexts: mapEntries(entryOf(build, "additional_contexts"), contextOf),
   };
 }

@@ -157,6 +157,8 @@ export interface ImageBuild {
   isAlwaysBuilt?: true;
   /** Inline Dockerfile (`dockerfile_inline`), passed to the builder on standard input. */
   dockerfile?: string;
+  /** Additional environment variables of the builder, with the build secrets that come from variable files. */
+  secrets?: Readonly<Record<string, string>>;
   /** The local paths that the image builder opens. */
   inputs?: readonly BuildInput[];
 }

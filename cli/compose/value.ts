@@ -1,5 +1,6 @@
 import { UsageError } from "../exit.ts";
 import { printable } from "../output/mod.ts";
+import type { Variables } from "./model/variables.ts";
 
 /** A Compose file. */
 export interface Source {
@@ -7,6 +8,10 @@ export interface Source {
   file: string;
   /** Absolute path of the directory against which relative paths in the file are resolved. */
   folder: string;
+  /** Directory of the project that the file belongs to. An included file is a project of its own, and an extended file is not. */
+  projectFolder: string;
+  /** The variables of that project. */
+  variables: Variables;
 }
 
 /** Position and key path of a value in a Compose file, and its merge tag. */

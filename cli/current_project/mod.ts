@@ -7,11 +7,12 @@
 import { resolve } from "node:path";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { connectApi } from "../client/mod.ts";
-import { defaultFiles } from "../compose/model/default_files.ts";
+import { defaultFiles, existing, NO_VARIABLE_FILE } from "../compose/model/default_files.ts";
 import type { ComposeInput, ProjectOutline } from "../compose/types.ts";
 import { UsageError } from "../exit.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions, ProjectOptions } from "../options/mod.ts";
+import { printable } from "../output/mod.ts";
 import { isWorkloadId, serviceNameOf } from "../parse/values.ts";
 import { awayDirectory } from "./away_directory.ts";
 import { homeOfSudoUser } from "./sudo_user.ts";
@@ -40,13 +41,22 @@ export function composeInput(options: ClientOptions & ProjectOptions, io: Io): C
     projectName,
     projectDirectory: projectDirectory && resolve(io.cwd(), projectDirectory),
     profiles: profile,
-    envFiles: envFile,
+    envFiles: envFile.length > 0 ? envFile : envFilesOfEnvironment(io),
     environment: io.environment(),
     // Use the home directory of the user who ran sudo only if this command runs as root. With `sudo -u`, that
     // user has asked to act as someone else.
     home: userHome ?? ((io.env("USER") ?? "root") === "root" ? homeOfSudoUser(io) : undefined),
     cwd: io.cwd(),
   };
+}
+
+/** Returns the values of `--env-file` that Compose's variables stand for. As in Compose, only the environment can set them. */
+function envFilesOfEnvironment(io: Io): string[] {
+  const listed = io.env("COMPOSE_ENV_FILES")?.split(",").filter(Boolean) ?? [];
+  const disabled = io.env("COMPOSE_DISABLE_ENV_FILE") || "false";
+  if (listed.length > 0 || /^(0|f|false)$/i.test(disabled)) return listed;
+  if (/^(1|t|true)$/i.test(disabled)) return [NO_VARIABLE_FILE];
+  throw new UsageError(`COMPOSE_DISABLE_ENV_FILE: "${printable(disabled)}" is neither true nor false`);
 }
 
 /** Returns the flags with which `docker compose` reads the same project. */
@@ -75,7 +85,7 @@ export async function outlineOfFiles({ options, io }: Lookup): Promise<ProjectOu
     return await deployedOutline(givenName({ options, io }) ?? away.application, { options, io });
   }
   if (
-    input.files.length > 0 || input.projectDirectory || io.env("COMPOSE_FILE") || hasDefaultFile(input.cwd)
+    input.files.length > 0 || input.projectDirectory || io.env("COMPOSE_FILE") || await hasImpliedFiles(input)
   ) {
     return (await import("../compose/outline.ts")).readOutline(input);
   }
@@ -136,9 +146,12 @@ export async function resolveApplication(given: string | undefined, lookup: Look
   throw new UsageError("which application? Give its name, or run this in the directory of its Compose file");
 }
 
-function hasDefaultFile(cwd: string): boolean {
+/** Reports whether there is a default Compose file, or a variable file that sets COMPOSE_FILE. */
+async function hasImpliedFiles({ cwd, envFiles }: ComposeInput): Promise<boolean> {
   try {
-    return defaultFiles(cwd).length > 0;
+    if (defaultFiles(cwd).length > 0) return true;
+    const paths = (envFiles.length > 0 ? envFiles : [".env"]).flatMap((name) => existing(cwd, [name]) ?? []);
+    return paths.length > 0 && paths.some((await import("../compose/model/listed_files.ts")).setsComposeFile);
   } catch (error) {
     if (error instanceof Deno.errors.PermissionDenied) return false; // Treat an unreadable directory as having no Compose file. This happens after `sudo -u`, if the working directory is still another user's home.
     throw error;

@@ -38,7 +38,7 @@ Deno.test("config prints a project without an agent", async (t) => {
     const { services: { web, my_db }, volumes, secrets } = JSON.parse(json);
     assert.deepEqual(web, {
       build: { context: directory },
-      depends_on: { my_db: { condition: "service_started" } },
+      depends_on: { my_db: { condition: "service_started", required: true } },
     });
     assert.deepEqual(my_db.environment, { PASSWORD: "pa$$word", MODE: "0440" });
     assert.deepEqual(

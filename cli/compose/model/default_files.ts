@@ -3,6 +3,8 @@ import { statOf } from "../local_files.ts";
 
 /** Default names of a Compose file, in order of preference. */
 export const FILE_NAMES = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+/** Path that stands for no variable file, where `.env` would be the default. */
+export const NO_VARIABLE_FILE = "/dev/null";
 const OVERRIDE_NAMES = [
   "compose.override.yml",
   "compose.override.yaml",

@@ -1,3 +1,4 @@
+import { resolve } from "node:path";
 import {
   entriesOf,
   entryOf,
@@ -7,7 +8,9 @@ import {
   type List,
   type Mapping,
   plain,
+  requiredEntry,
   textOf,
+  textsOf,
   type Value,
 } from "../value.ts";
 import { targetOf } from "../volume_syntax.ts";
@@ -24,17 +27,22 @@ const REPLACED: ReadonlySet<string> = new Set([
   "services.*.environment.*",
   "services.*.healthcheck.test",
   "services.*.labels.*",
-  "services.*.ulimits.*",
 ]);
 
 /**
- * Functions that return the mount path of a list item, by the key pattern of the list. Items with the same mount path are
+ * Functions that return the path that a list item mounts or reads, by the key pattern of the list. Items with the same path are
  * duplicates, and only the last one is kept. In other lists, only equal items are duplicates.
  */
 const IDENTITIES: Readonly<Record<string, (item: Value) => string>> = {
   "services.*.volumes": targetOf,
   "services.*.secrets": (item) => contentTarget(item, "/run/secrets/"),
   "services.*.configs": (item) => contentTarget(item, "/"),
+  "services.*.devices": (item) =>
+    item.kind === "mapping"
+      ? textOf(entryOf(item, "target") ?? requiredEntry(item, "source"))
+      : textOf(item).split(":", 2).at(-1)!,
+  "services.*.env_file": (item) =>
+    resolve(item.source.folder, textOf(item.kind === "mapping" ? requiredEntry(item, "path") : item)),
 };
 
 /** Mappings with user-defined keys, such as `services`. Key patterns contain `*` in place of these keys: `services.*.volumes`. */
@@ -52,26 +60,28 @@ const SECTIONS: ReadonlySet<string> = new Set([
 
 /**
  * Merges a file into earlier ones by the rules of Compose: mappings are merged, lists are joined, other values are replaced.
- * `!override` replaces a value as a whole, `!reset` removes it.
+ * `!override` replaces a value as a whole, `!reset` removes it. The result keeps the tags of `override`, because they apply to
+ * each of its bases: included files, extended services and earlier files.
  */
 export function mergeFiles(base: Mapping, override: Mapping): Mapping {
-  return mergeMappings(base, override, "");
+  return mergeMappings(completed(base), override, "");
 }
 
 /** Merges two definitions of a service. Values in `override` take precedence. */
 export function mergeServices(base: Value, override: Value): Value {
-  return merge(base, override, "services.*");
+  return merge(complete(base, "services.*"), override, "services.*");
 }
 
 /**
- * Removes values tagged `!reset` from a merged file. If a service mounts several volumes, secrets or configs at the same path,
+ * Removes values tagged `!reset`, and all tags, from a merged file. If a service mounts several volumes, secrets or configs at the same path,
  * keeps only the last one.
  */
 export function completed(model: Mapping): Mapping {
   return complete(model, "") as Mapping;
 }
 
-function complete(value: Value, pattern: string): Value {
+function complete(tagged: Value, pattern: string): Value {
+  const value = { ...tagged, tag: undefined };
   if (value.kind === "scalar") return value;
   if (value.kind === "list") {
     const items = value.items.filter(({ tag }) => tag !== "reset").map((item) =>
@@ -91,6 +101,7 @@ function merge(base: Value, override: Value, pattern: string): Value {
   if (isNull(override)) return base;
   if (isNull(base)) return override;
   if (base.kind !== override.kind) {
+    if (pattern === "services.*.ulimits.*") return override;
     throw invalid(
       override,
       `it is a ${override.kind}, but a ${base.kind} in ${base.source.file}:${base.line}`,
@@ -105,11 +116,10 @@ function mergeMappings(base: Mapping, override: Mapping, pattern: string): Mappi
   if (pattern === "services.*.logging" && isOtherDriver(base, override)) entries.delete("options");
   for (const [key, value] of override.entries) {
     const earlier = entries.get(key);
-    if (value.tag === "reset") entries.delete(key);
-    else if (earlier === undefined) entries.set(key, value);
-    else entries.set(key, merge(earlier, value, below(pattern, key)));
+    entries.set(key, earlier === undefined ? value : merge(earlier, value, below(pattern, key)));
   }
-  return { ...override, entries };
+  // A build without `context` uses the directory of the project that first defines it.
+  return { ...pattern === "services.*.build" ? base : override, entries };
 }
 
 function isOtherDriver(base: Mapping, override: Mapping): boolean {
@@ -144,15 +154,18 @@ function contentTarget(item: Value, directory: string): string {
 }
 
 /**
- * Converts a service to a canonical form, so that its definitions in several files can be merged. For example, `environment` may be
+ * Converts a Compose file to a canonical form, so that the definitions in several files can be merged. For example, `environment` may be
  * a list or a mapping in a Compose file, and becomes a mapping.
  */
-export function canonicalService(service: Value): Value {
-  return canonical(service, SERVICE);
+export function canonicalFile(document: Mapping): Mapping {
+  return canonical(document, FILE) as Mapping;
 }
 
 type Convert = (value: Value) => Value;
-/** Converters for the values of a mapping, by key. The converter with the key "" applies to the mapping itself, and runs first. */
+/**
+ * Converters for the values of a mapping, by key; "*" stands for any key. The converter with the key "" applies to the mapping
+ * itself, and runs first.
+ */
 interface Shape {
   [key: string]: Convert | Shape;
 }
@@ -165,9 +178,10 @@ const SERVICE: Shape = {
     labels: pairs,
     additional_contexts: pairs,
     extra_hosts: hostList,
+    ssh: (value) => pairs(list(value)),
   },
   configs: list,
-  depends_on: names,
+  depends_on: dependencies,
   deploy: { labels: pairs },
   dns: list,
   dns_opt: list,
@@ -184,12 +198,21 @@ const SERVICE: Shape = {
   tmpfs: list,
 };
 
+const DEFINITIONS: Shape = { "*": { labels: pairs } };
+const FILE: Shape = {
+  services: { "*": SERVICE },
+  networks: DEFINITIONS,
+  volumes: DEFINITIONS,
+  secrets: DEFINITIONS,
+  configs: DEFINITIONS,
+};
+
 function canonical(value: Value, shape: Shape): Value {
   const own = shape[""] as Convert | undefined;
   const converted = own === undefined ? value : own(value);
   if (isNull(converted)) return converted;
   const entries = new Map([...entriesOf(converted)].map(([key, entry]) => {
-    const change = Object.hasOwn(shape, key) ? shape[key] : undefined;
+    const change = Object.hasOwn(shape, key) ? shape[key] : shape["*"];
     if (change === undefined || isNull(entry)) return [key, entry];
     return [
       key,
@@ -226,6 +249,19 @@ function names(value: Value): Value {
   return value.kind === "mapping" ? value : keyed(value, (item) => [textOf(item), null]);
 }
 
+/** Converts the list form of `depends_on` to a mapping. Its defaults are explicit, because they override earlier files. */
+function dependencies(value: Value): Value {
+  if (value.kind === "mapping") return value;
+  const entries = [...entriesOf(names(value))].map(([name, item]): [string, Value] => {
+    const defaults = new Map<string, Value>([
+      ["condition", { ...item, kind: "scalar", value: "service_started" }],
+      ["required", { ...item, kind: "scalar", value: true }],
+    ]);
+    return [name, { ...item, kind: "mapping", entries: defaults }];
+  });
+  return { ...value, kind: "mapping", entries: new Map(entries) };
+}
+
 function keyed(value: Value, split: (item: Value) => [string, string | null]): Mapping {
   if (value.kind === "scalar") throw invalid(value, "it must be a mapping or a list");
   const entries = new Map<string, Value>();
@@ -236,15 +272,17 @@ function keyed(value: Value, split: (item: Value) => [string, string | null]): M
   return { ...value, kind: "mapping", entries };
 }
 
-/** Converts `extra_hosts` from a mapping to a list of `name=address`. A name with several addresses gets one item per address. */
+/** Converts `extra_hosts` to a list of `name=address`. A name with several addresses gets one item per address. */
 function hostList(value: Value): Value {
-  if (value.kind !== "mapping") return value;
-  const items = [...value.entries].flatMap(([name, addresses]) =>
-    (addresses.kind === "list" ? addresses.items : [addresses]).map((address): Value => ({
-      ...address,
-      kind: "scalar",
-      value: `${name}=${textOf(address)}`,
-    }))
+  if (value.kind === "scalar") return value;
+  const hosts = value.kind === "mapping"
+    ? [...value.entries].map(([name, entry]) => ({ item: entry, name, addresses: textsOf(list(entry)) }))
+    : value.items.map((item) => {
+      const [name, addresses = ""] = textOf(item).split(/[:=](.*)/s);
+      return { item, name, addresses: addresses.split(",") };
+    });
+  const items = hosts.flatMap(({ item, name, addresses }) =>
+    addresses.map((address): Value => ({ ...item, kind: "scalar", value: `${name}=${address}` }))
   );
   return { ...value, kind: "list", items };
 }

@@ -7,7 +7,8 @@
 import { dirname, relative, resolve } from "node:path";
 import { UsageError } from "../../exit.ts";
 import { printable } from "../../output/mod.ts";
-import { canonicalService, completed, mergeFiles, mergeServices } from "./merge.ts";
+import { NO_VARIABLE_FILE } from "./default_files.ts";
+import { canonicalFile, completed, mergeFiles, mergeServices } from "./merge.ts";
 import { interpolate, type Variables } from "./variables.ts";
 import { MAX_EXPANDED_LENGTH, MAX_EXTENSIONS, MAX_FILES } from "../limits.ts";
 import { statOf } from "../local_files.ts";
@@ -19,7 +20,6 @@ import {
   isNull,
   itemsOf,
   type Mapping,
-  plain,
   requiredEntry,
   type Source,
   textOf,
@@ -35,6 +35,8 @@ interface FileSet {
   files: readonly string[];
   /** Absolute path of the directory against which relative paths in the Compose files are resolved. */
   folder: string;
+  /** The project directory, if it is not `folder`. */
+  projectFolder?: string;
   variables: Variables;
   /**
    * The entry of another Compose file, such as an `include`, that refers to this file set. Errors report that
@@ -59,7 +61,7 @@ export class ModelReader {
     let model: Mapping | undefined;
     for (const file of set.files) {
       for (const document of this.#documents(file, set)) {
-        const complete = this.#withIncludes(this.#withExtensions(document, set), set);
+        const complete = this.#withExtensions(this.#withIncludes(document, set), set);
         model = model === undefined ? complete : mergeFiles(model, complete);
       }
     }
@@ -70,9 +72,10 @@ export class ModelReader {
    * Parses the YAML documents of a file, and normalizes their services. `value` is the reference to this file in another Compose
    * file. If the file cannot be read, the error reports the position of the reference.
    */
-  #documents(file: string, { folder, variables, value: reference }: Omit<FileSet, "files">): Mapping[] {
+  #documents(file: string, set: Omit<FileSet, "files">): Mapping[] {
+    const { folder, projectFolder = folder, variables, value: reference } = set;
     const text = this.#readText(file, reference);
-    const source: Source = { file, folder };
+    const source: Source = { file, folder, projectFolder, variables };
     const documents = parseYaml(text, source, (value) => {
       const missing = new Set<string>();
       const result = interpolate(textOf(value), (name) => variables.get(name, value.path), {
@@ -91,14 +94,7 @@ export class ModelReader {
       }
       return result;
     });
-    return documents.map((document) => {
-      const services = entryOf(document, "services");
-      if (services === undefined) return document;
-      const entries = [...entriesOf(services)].map(([name, service]) =>
-        [name, canonicalService(service)] as const
-      );
-      return withEntry(document, "services", { ...services, kind: "mapping", entries: new Map(entries) });
-    });
+    return documents.map(canonicalFile);
   }
 
   #readText(file: string, reference: Value | undefined): string {
@@ -136,11 +132,11 @@ export class ModelReader {
     let otherSet = set;
     if (file !== undefined) {
       const path = resolve(set.folder, textOf(file));
-      otherSet = { ...set, folder: dirname(path) };
+      otherSet = { projectFolder: set.folder, ...set, folder: dirname(path) };
       const document = this.#extendedFile(file, { path, set: otherSet });
       others = entryOf(document, "services") ?? document;
     }
-    const base = entryOf(others, name);
+    const base = entriesOf(others).get(name);
     if (base === undefined) {
       throw invalid(extension, `there is no service "${printable(name)}" in ${others.source.file}`);
     }
@@ -165,34 +161,23 @@ export class ModelReader {
     return document;
   }
 
-  /** Adds the definitions from the files in `include`. Throws if a name is already defined with a different content. */
+  /**
+   * Adds the definitions from the files in `include`. As in Compose, the document overrides the included files, and an
+   * earlier included file overrides a later one.
+   */
   #withIncludes(document: Mapping, set: Omit<FileSet, "files">): Mapping {
-    let result = document;
-    for (const include of itemsOf(entryOf(document, "include"))) {
-      const included = this.#included(include, set);
-      for (const section of ["services", "networks", "volumes", "secrets", "configs"]) {
-        const added = entriesOf(included.entries.get(section));
-        if (added.size === 0) continue;
-        const own = entryOf(result, section);
-        const entries = new Map(entriesOf(own));
-        for (const [name, value] of added) {
-          const other = entries.get(name);
-          if (other !== undefined && JSON.stringify(plain(other)) !== JSON.stringify(plain(value))) {
-            throw invalid(
-              other,
-              `the included file ${printable(value.source.file)}:${value.line} defines it differently`,
-            );
-          }
-          entries.set(name, value);
-        }
-        result = withEntry(result, section, {
-          ...(own ?? included.entries.get(section)!),
-          kind: "mapping",
-          entries,
-        });
-      }
-    }
-    return result;
+    const included = itemsOf(entryOf(document, "include"))
+      .map((include) => without(this.#included(include, set), "name", "version", "include"));
+    const all = [document, ...included];
+    const merged = all.reduceRight((base, override) => mergeFiles(base, override));
+    const services = entryOf(merged, "services");
+    if (services === undefined) return merged;
+    // List the services in the order of the files, and not in the order of the merge.
+    const entries = new Map(
+      [...all, merged].flatMap((each) => [...entriesOf(entryOf(each, "services"))])
+        .filter(([name]) => entriesOf(services).has(name)),
+    );
+    return withEntry(merged, "services", { ...services, kind: "mapping", entries });
   }
 
   #included(include: Value, { folder, variables }: Omit<FileSet, "files">): Mapping {
@@ -206,7 +191,7 @@ export class ModelReader {
     const envFiles = isLong ? entryOf(include, "env_file") : undefined;
     if (envFiles === undefined) this.options.reaches.source(resolve(own, ".env")); // Record the included project's `.env` as an input of the deployment even if it is missing, because creating it would change the deployment.
     const envPaths = envFiles !== undefined
-      ? textsOf(envFiles).map((path) => resolve(folder, path))
+      ? textsOf(envFiles).filter((path) => path !== NO_VARIABLE_FILE).map((path) => resolve(folder, path))
       : [resolve(own, ".env")].filter((path) => statOf(path)?.isFile);
     for (const path of envPaths) this.options.reaches.file(path, include.path);
     const shown = (path: string) => relative(this.options.cwd, path);
@@ -232,8 +217,7 @@ function withEntry(mapping: Mapping, key: string, value: Value): Mapping {
   return { ...mapping, entries: new Map([...mapping.entries, [key, value]]) };
 }
 
-function without(value: Value, key: string): Value {
-  const entries = new Map(entriesOf(value));
-  entries.delete(key);
-  return { ...value, kind: "mapping", entries } as Mapping;
+function without(value: Value, ...keys: string[]): Mapping {
+  const entries = [...entriesOf(value)].filter(([key]) => !keys.includes(key));
+  return { ...value, kind: "mapping", entries: new Map(entries) };
 }

@@ -3,7 +3,7 @@ import type { LineError } from "../../../runtime/lib/text_files/decode.ts";
 import { UsageError } from "../../exit.ts";
 import { printable } from "../../output/mod.ts";
 import { type Lookup, parseVariableFile, Variables } from "./variables.ts";
-import { defaultFiles, existing, FILE_NAMES } from "./default_files.ts";
+import { defaultFiles, FILE_NAMES, NO_VARIABLE_FILE } from "./default_files.ts";
 import { managedDirectories } from "../managed_directories.ts";
 import { isLink } from "../../../runtime/trees/resolved_paths.ts";
 import { statOf } from "../local_files.ts";
@@ -54,22 +54,21 @@ export function findProjectFiles(
   // directory as an input of the deployment. Anyone who can delete a file at that path can change which
   // Compose file is used.
   if (files.length === 0 && directoryOf(found) !== start) reaches.source(resolve(start, FILE_NAMES[0]));
-  for (const path of envFiles) reaches.chosenFile(resolve(cwd, path), "--env-file");
-  const own = envFiles.length > 0 ? undefined : existing(directoryOf(found), [".env"]);
-  // If `.env` is a symbolic link, record it as an input of the deployment. Whoever can delete the link's
-  // target can reset the variables to their defaults.
-  const variableFile = resolve(directoryOf(found), ".env");
-  if (envFiles.length === 0 && isLink(variableFile)) reaches.source(variableFile);
-  const given = own === undefined ? envFiles : [relative(cwd, reaches.file(own, ".env"))];
-  const variables = readVariables(
-    given.map((path) => ({ path: resolve(cwd, path), shown: path })),
-    new Variables({
-      values: new Map(Object.entries({ ...environment, ...home && { HOME: home } })),
-      reaches,
-      withheld: new Set(),
-    }),
-    reaches,
-  );
+  const withFiles = (before: Variables, paths: readonly string[]) =>
+    readVariables(paths.map((path) => ({ path: resolve(cwd, path), shown: path })), before, reaches);
+  const withDefaultFile = (before: Variables, directory: string) => {
+    if (envFiles.length > 0) return before;
+    const path = resolve(directory, ".env");
+    // If `.env` is a symbolic link, record it as an input of the deployment. Whoever can delete the link's
+    // target can reset the variables to their defaults.
+    if (isLink(path)) reaches.source(path);
+    return withFiles(before, statOf(path)?.isFile ? [relative(cwd, reaches.file(path, ".env"))] : []);
+  };
+  const given = envFiles.filter((path) => path !== NO_VARIABLE_FILE);
+  for (const path of given) reaches.chosenFile(resolve(cwd, path), "--env-file");
+  const values = new Map(Object.entries({ ...environment, ...home && { HOME: home } }));
+  const ofUser = withFiles(new Variables({ values, reaches, withheld: new Set() }), given);
+  const variables = withDefaultFile(ofUser, directoryOf(found));
   const listedByFile = listedByUser === undefined ? listedBy((name) => variables.setting(name)) : undefined;
   for (const path of listedByFile ?? chosen) {
     if (listedByFile === undefined) reaches.chosenFile(resolve(cwd, path), path);
@@ -84,7 +83,10 @@ export function findProjectFiles(
   return {
     files: all,
     folder: directoryOf(all),
-    variables,
+    // As in Compose, the `.env` beside the file that COMPOSE_FILE names sets the variables that are still unset.
+    variables: directoryOf(all) === directoryOf(found)
+      ? variables
+      : withDefaultFile(variables, directoryOf(all)),
     reaches,
     defaultName: nameOfDirectory(directoryOf(chosen)),
   };

@@ -4,7 +4,6 @@ import { forEachEntry, rejectUndecodedEntry } from "../../../runtime/lib/text_fi
 import { isOwnVariable } from "../../options/settings.ts";
 import { printable } from "../../output/mod.ts";
 import type { AccessCollector } from "../external_access.ts";
-import type { Value } from "../value.ts";
 
 /** Environment variables that only identify the project, and so can be used without the user's consent. */
 const OF_PROJECT = ["PWD", "COMPOSE_PROJECT_NAME"];
@@ -46,16 +45,26 @@ export class Variables {
     return this.#values.get(name);
   }
 
+  /** Returns the value of a variable that the user's environment does not have, and that child processes therefore do not inherit. */
+  ofFile(name: string): string | undefined {
+    return this.#environment.values.has(name) ? undefined : this.#values.get(name);
+  }
+
   /** Returns a variable that configures how the files are read. Its value is not passed to a service. */
   setting(name: `COMPOSE_${string}`): string | undefined {
     return this.#values.get(name);
+  }
+
+  /** The names of the variables that are set and not empty. */
+  get names(): string[] {
+    return [...this.#values].filter(([, value]) => value !== "").map(([name]) => name);
   }
 
   /**
    * Resolves a path from a Compose file against the base directory of `value`. As in Compose, the path may
    * begin with `~`.
    */
-  localPath(path: string, value: Pick<Value, "source">): string {
+  localPath(path: string, value: { source: { folder: string } }): string {
     const expanded = path.replace(/^~(?=\/|$)/, () => {
       this.#environment.usesHome = true;
       return this.#values.get("HOME") ?? "~";

@@ -102,7 +102,7 @@ function readDefinition(
   if (content !== undefined) return { data: new TextEncoder().encode(textOf(content)), access };
   const variable = entryOf(definition, "environment");
   if (variable !== undefined) {
-    const text = variables.get(textOf(variable), variable.path);
+    const text = variable.source.variables.get(textOf(variable), variable.path);
     if (text === undefined) throw invalid(variable, `the variable ${printable(textOf(variable))} is not set`);
     return { data: new TextEncoder().encode(text), access };
   }

@@ -46,11 +46,16 @@ Deno.test("other spellings of a value are accepted", async () => {
     ["deploy: {restart_policy: {condition: on-failure, max_attempts: 0}}", { restart: "on-failure" }],
     ["deploy: {placement: {constraints: [node.platform.os == linux]}}", { constraints: [] }, /no effect/],
     ["isolation: default", {}],
+    ['extra_hosts: ["a=10.0.0.1,::2", "b:::1"]', { extraHosts: ["a=10.0.0.1", "a=::2", "b=::1"] }],
     ["devices: [/dev/dri/:/dev/dri/]", { devices: ["/dev/dri:/dev/dri"] }, /user namespace/],
     ['ports: ["0:3000"]', { publish: [], ports: { 80: 3000, 443: 3000 } }, /service's URL/],
     ['expose: ["80:80"]', { publish: [], ports: {} }, /opens no host port/],
     ["environment: [A = 1, B=2]", { env: ["B=2"] }, /left out/],
   ]);
+  const { template } = await read('volumes: [{type: tmpfs, target: /a, tmpfs: {mode: "1777"}}]');
+  assert.deepEqual(template.mounts[0].tmpfsOptions, ["mode=1777"]);
+  assert.deepEqual(await read('ports: ["::1:9090:90"]'), await read('ports: ["[::1]:9090:90"]'));
+  assert.match(await errorOf(fileOf('ports: ["1:2:3:4"]')), /"1:2" is not an IP address/);
   assert.match(await errorOf(fileOf("platform: linux/arm/v7")), /neither linux\/amd64 nor linux\/arm64/);
   assert.match(await errorOf(fileOf("isolation: hyperv")), /only services for Linux/);
 });

@@ -378,6 +378,7 @@ const REFUSED: Readonly<Record<string, string>> = {
   pre_start: "pre_start hooks are not supported",
   pre_stop: "pre_stop hooks are not supported",
   provider: "only services with an image are supported",
+  umask: "it is not supported; run umask in the service's entrypoint",
   use_api_socket: "services cannot access the container engine's API socket",
 };
 
@@ -430,8 +431,7 @@ function readEnvironment(_: Value, { section, project, template }: ServiceDraft)
   for (const item of itemsOf(entryOf(section, "env_file"))) {
     const lookup: Lookup = (name) => {
       const value = own.get(name);
-      return project.variables.get(name, item.path) ??
-        (value === undefined || isNull(value) ? undefined : textOf(value));
+      return project.variables.get(name, item.path) ?? (value && valueOfVariable(name, value));
     };
     const read = readFile(item, { lookup, before: variables, project });
     for (const [name, text] of read) variables.set(name, text);
@@ -441,7 +441,7 @@ function readEnvironment(_: Value, { section, project, template }: ServiceDraft)
       project.notes.action(value, "the variable is left out, because its name has a space; write NAME=VALUE");
       continue;
     }
-    const text = isNull(value) ? project.variables.get(name, value.path) : textOf(value);
+    const text = valueOfVariable(name, value);
     if (text !== undefined) variables.set(name, text);
     else {
       variables.delete(name);
@@ -454,6 +454,11 @@ function readEnvironment(_: Value, { section, project, template }: ServiceDraft)
     }
   }
   template.env = [...variables].map(([name, text]) => `${name}=${text}`);
+}
+
+/** Returns the value of an entry of `environment`. An entry without one takes it from the variables of its file's project. */
+function valueOfVariable(name: string, entry: Value): string | undefined {
+  return isNull(entry) ? entry.source.variables.get(name, entry.path) : textOf(entry);
 }
 
 function readFile(

@@ -1,9 +1,7 @@
-import { create } from "@bufbuild/protobuf";
 import { hasHostUsers, idleCapabilities } from "../../../agent/spec/host/host_privileges.ts";
 import { hasOwnNetwork, INTERNET_ONLY, isOwnSysctl } from "../../../agent/spec/namespaces.ts";
-import { DependencySchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { printable } from "../../output/mod.ts";
-import type { ReadService } from "../dependencies.ts";
+import { implyDependency, type ReadService } from "../dependencies.ts";
 import { entriesOf, entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
 import { networkNameOf } from "./network_keys.ts";
 import type { KeyReaders, Project, ServiceDraft } from "../service_draft.ts";
@@ -155,12 +153,11 @@ export function linkNetworks(services: readonly ReadService[]): void {
     const templates = [owner, ...joining].map(({ template }) => template);
     const constraints = new Set(templates.flatMap((template) => template.constraints));
     for (const template of templates) template.constraints = [...constraints];
-    for (const { template, dependsOn } of joining) {
+    for (const service of joining) {
+      const { template } = service;
       template.networkMode = `service:${owner.name}`;
       if (hasHostUsers(owner.template)) template.userns = "host";
-      if (dependsOn.every(({ service }) => service !== key)) {
-        dependsOn.push(create(DependencySchema, { service: key, condition: "started" }));
-      }
+      implyDependency(service, { service: key, restart: true });
     }
   }
 }

@@ -93,7 +93,7 @@ export const NETWORK_KEYS: KeyReaders = {
     }
   },
   extra_hosts(value, { template }) {
-    template.extraHosts = itemsOf(value).map((item) => textOf(item).replace(/^([^:=]+):/, "$1="));
+    template.extraHosts = itemsOf(value).map(textOf);
   },
   links(value, { project }) {
     for (const item of itemsOf(value)) {

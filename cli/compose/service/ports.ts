@@ -249,7 +249,7 @@ export function servePortAtDomains(value: Value, { template }: ServiceDraft): vo
 
 function shortForm(item: Value): PortEntry {
   const text = textOf(item);
-  const match = /^(?:(?:(\[[^\]]+\]|[^:[\]]*):)?([0-9-]*):)?([0-9-]+)(?:\/([a-z]+)?)?$/i.exec(text);
+  const match = /^(?:(?:(\[[^\]]+\]|[^[\]]*):)?([0-9-]*):)?([0-9-]+)(?:\/([a-z]+)?)?$/i.exec(text);
   if (match === null) {
     throw invalid(item, `"${printable(text)}" is not HOST:CONTAINER, CONTAINER or ADDRESS:HOST:CONTAINER`);
   }

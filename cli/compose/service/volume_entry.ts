@@ -113,9 +113,10 @@ function subpathOf(value: Value): string {
   return posix.resolve("/", path).slice(1);
 }
 
-/** Parses a file mode. As in Compose, a number without a leading zero is decimal. */
+/** Parses a file mode. As in Compose, a number without a leading zero is decimal, and a string is octal. */
 function modeOf(value: Value): number {
-  const mode = Number(textOf(value).replace(/^0(?=\d)/, "0o"));
+  const isString = value.kind === "scalar" && typeof value.value === "string";
+  const mode = Number(isString ? textOf(value).replace(/^(?=[0-7]+$)/, "0o") : textOf(value));
   if (Number.isInteger(mode) && mode >= 0 && mode <= 0o7777) return mode;
   throw invalid(value, "it must be permissions such as 0750");
 }

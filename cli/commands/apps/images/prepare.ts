@@ -181,7 +181,12 @@ export async function buildImage(
     // These variables are for podman and buildah. Without the layer cache, each build would produce a new
     // digest, so that each deployment would replace all replicas. Without Docker's image format, they ignore
     // HEALTHCHECK and SHELL.
-    env: { ...Object.fromEntries(inherited), BUILDAH_LAYERS: "true", BUILDAH_FORMAT: "docker" },
+    env: {
+      ...Object.fromEntries(inherited),
+      ...build.secrets,
+      BUILDAH_LAYERS: "true",
+      BUILDAH_FORMAT: "docker",
+    },
     stdin: dockerfile === undefined ? "null" : "piped",
     stdout: "piped",
     stderr: "piped",
