@@ -20,16 +20,28 @@ import { checkedProxy, proxyName } from "./http_proxy.ts";
 import { unitCommand } from "../../../runtime/lib/wording/unit_command.ts";
 import { agentConfig } from "./config.ts";
 import { type AgentOptions, SHUTDOWN_TIMEOUT_SECONDS, WARNING } from "./options.ts";
+import { checkNewDataDirectory, faultyLines } from "./settings_file.ts";
 import { FormerMemberError } from "../../../agent/cluster/members/removal_mark.ts";
+
+/** The names of the flags that have a variable, and of the flags on the command line. */
+interface AgentFlags {
+  known: Iterable<string>;
+  given: string[];
+}
 
 /**
  * Runs `hypercore agent`. The first SIGINT or SIGTERM stops it gracefully, the second immediately; SIGHUP reloads the policy.
  */
-export async function agent(address: string | undefined, options: AgentOptions, io: Io): Promise<number> {
+export async function agent(
+  address: string | undefined,
+  { options, flags, io }: { options: AgentOptions; flags: AgentFlags; io: Io },
+): Promise<number> {
   const config = agentConfig(address, options, Deno.hostname(), io.readTextFile);
   config.cluster.joinToken ??= joinTokenIn(io.environment());
+  const lines = faultyLines(io, flags.known);
   removeSecretVariables();
   const log = stderrLog(config);
+  for (const { text } of lines) log.warn("a line of the settings file is faulty", { problem: text });
   if (!hideSecretArguments(Deno.args)) {
     log.warn("a key or token on this command line is visible in the process list; use --encrypt @FILE");
   }
@@ -75,6 +87,7 @@ export async function agent(address: string | undefined, options: AgentOptions, 
       if (!await awaitDisk(options, stopping.signal)) return exitCode.ok;
       await setStatus(undefined);
     }
+    checkNewDataDirectory(config.dataDir, { lines, given: flags.given });
     await runAgent(config, {
       signal: stopping.signal,
       log,

@@ -2,6 +2,7 @@
  * `hypercore agent`. options.ts declares its flags,
  * and config.ts converts them to the configuration of an agent.
  * agent.ts runs the agent as a process: signals, its log, and notifications for systemd.
+ * settings_file.ts finds the lines of the settings file that the agent has missed.
  */
 
 import type { Command } from "@commander-js/extra-typings";
@@ -9,6 +10,7 @@ import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { addAgentOptions } from "./options.ts";
 import { switchOption } from "../../options/mod.ts";
+import { settingNamesOf } from "../../options/settings.ts";
 
 /** Adds `hypercore agent`. Returns the command. */
 export function addAgentCommand(program: Command, io: Io, finish: Finish): Command {
@@ -35,11 +37,17 @@ export function addAgentCommand(program: Command, io: Io, finish: Finish): Comma
     .addOption(switchOption("--self-test", "check that this executable works on this machine, and exit"))
     .enablePositionalOptions()
     .passThroughOptions(false)
-    .action(async (address, flags) => {
+    .action(async (address, flags, command) => {
       const { agent, guardDirectories, releaseDirectories, removeSecretVariables, selfTest, stopWorkloads } =
         await import("./agent.ts");
       const isDaemon = !(flags.selfTest || flags.guardFolders || flags.releaseFolders || flags.stopWorkloads);
-      if (isDaemon) return finish(await agent(address, readAgentOptions(), io));
+      if (isDaemon) {
+        const given = command.options
+          .filter((option) => command.getOptionValueSource(option.attributeName()) === "cli")
+          .map((option) => option.name());
+        const names = { known: settingNamesOf(command), given };
+        return finish(await agent(address, { options: readAgentOptions(), flags: names, io }));
+      }
       removeSecretVariables();
       if (flags.selfTest) return finish(await selfTest(io));
       const options = readAgentOptions();
