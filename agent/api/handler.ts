@@ -4,6 +4,7 @@ import type { Http2ServerRequest, Http2ServerResponse } from "node:http2";
 import type { DescMessage } from "@bufbuild/protobuf";
 import { Code, ConnectError, createConnectRouter, createContextValues } from "@connectrpc/connect";
 import { compressionGzip, universalRequestFromNodeRequest } from "@connectrpc/connect-node";
+import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Ballast } from "../../runtime/machine/ballast.ts";
 import { ConnectionCapacity } from "../../runtime/deno/http2_streams.ts";
 import { isLoopback, plainAddress } from "../../runtime/lib/hosts.ts";
@@ -39,12 +40,14 @@ import {
   guardLink,
   limitToScopes,
   stopAtLostAccess,
+  translateUpstream,
   warnOfMinority,
 } from "./interceptors.ts";
 import { redactForReaders } from "./read_role.ts";
 import type { OpenCall } from "./open_calls.ts";
 import { answerRollout, isRollout } from "./plain_rollouts.ts";
 import { answerInLines, isPlainStream } from "./plain_streams.ts";
+import { fromUpstreamJson } from "../spec/upstream_fields.ts";
 import { requestFromJson } from "./request_json.ts";
 import { countJson, withCountedBody } from "./request_size.ts";
 import { type ScopeView, tokenScope } from "./scope.ts";
@@ -119,6 +122,7 @@ export function apiHandler(options: ApiHandlerOptions): ApiHandler {
       stopAtLostAccess(),
       translateErrors(log),
       redactForReaders(table),
+      translateUpstream(),
       limitToScopes(table),
       guardHostPrivileges(table, view),
       guardLink(table, core),
@@ -319,7 +323,8 @@ async function readBody(
 ): Promise<{ body?: unknown; refusal?: Refusal }> {
   if (!isPlainJson(request)) return {};
   try {
-    const body = await readJson(request);
+    const json = await readJson(request);
+    const body = schema === VmSpawnRequestSchema ? fromUpstreamJson(json) : json;
     // The Connect library decodes the body again, but its errors do not say where a mistake is.
     requestFromJson(schema, body);
     return { body };

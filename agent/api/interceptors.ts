@@ -1,6 +1,6 @@
 import { isMessage, type Message } from "@bufbuild/protobuf";
 import { Code, ConnectError, createContextKey, type Interceptor } from "@connectrpc/connect";
-import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { ClusterService, VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Ballast } from "../../runtime/machine/ballast.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
@@ -10,6 +10,7 @@ import { CLIENT, isAdmin, isRoot, type Principal } from "../rpc/principal.ts";
 import { allMessages, denied, type FieldRules, limitRequest } from "../rpc/scope.ts";
 import { WARNING_HEADER } from "../rpc/warning_header.ts";
 import { checkHostRole } from "../spec/host/host_privileges.ts";
+import { fromUpstream, rejectUnknownFields } from "../spec/upstream_fields.ts";
 import { checkEntry, checkSpawn } from "../apps/validation/token_mounts.ts";
 import type { ScopeView } from "./scope.ts";
 import { ACCESS_LOST } from "./guard.ts";
@@ -36,6 +37,23 @@ export function accessTable(apis: readonly ClientApi[]): AccessTable {
     }
   }
   return table;
+}
+
+/** Returns an interceptor that translates the fields of upstream's clients, and rejects those that it does not know. */
+export function translateUpstream(): Interceptor {
+  return (next) => async (request) => {
+    const { input, methodKind } = request.method;
+    const translate = (whole: Message) => {
+      for (const message of allMessages(whole, input)) {
+        if (isMessage(message, VmSpawnRequestSchema)) Object.assign(message, fromUpstream(message));
+      }
+      if (request.service === ClusterService) rejectUnknownFields(whole);
+    };
+    if (!request.stream) translate(request.message);
+    // No stream of several messages contains a spawn request.
+    if (!request.stream || methodKind !== "server_streaming") return await next(request);
+    return await next({ ...request, message: seeEach(request.message, translate) });
+  };
 }
 
 /**

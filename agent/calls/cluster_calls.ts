@@ -130,9 +130,7 @@ export class ClusterCalls {
     const member = membership.members().get(nodeId);
     if (member !== undefined && isForeign(member)) {
       const node = await this.#upstreamNodes.stop(member, id);
-      // A node that runs the upstream Go implementation publishes no state once its last workload has
-      // stopped, so the other members would keep listing that workload. Publish a tombstone to tell them that
-      // it is gone.
+      // Without a tombstone, the workload would be listed until the Go node's next broadcast.
       driver.tombstone({ id, generation });
       return node;
     }

@@ -74,6 +74,7 @@ import { clusterStats, localStats } from "./stats_service.ts";
 import { terminalService } from "./terminal_service.ts";
 import { clusterWorkloads, type LocalWorkloads, WorkloadApi } from "./workload_service.ts";
 import { withListing } from "../spec/labels.ts";
+import { withUpstreamState } from "../spec/upstream_fields.ts";
 import { ScopedEvents } from "../cluster/state/scoped_events.ts";
 import type { PoolRecords } from "../scheduling/pools/pool_records.ts";
 
@@ -133,8 +134,8 @@ export function openCalls(
   { config: { nodeName }, registry, log }: NodeContext,
   options: CallsOptions,
 ): Calls {
-  const { engine, scheduleClock, reportState, audit, workloads: { manager }, desired: { schedules, pools } } =
-    options;
+  const { engine, scheduleClock, audit, workloads: { manager }, desired: { schedules, pools } } = options;
+  const reportState: ReportState = (state) => withUpstreamState(options.reportState(state));
   const { attestations, clusterProofs: { queries: proofs } } = options.trust;
   const { membership, core, driver, view, states, network, members: { enrolled } } = options.cluster;
   const { local, placer, policies } = options.scheduling.placement;
@@ -161,8 +162,6 @@ export function openCalls(
     local,
     localCalls,
     manager,
-    core,
-    driver,
     membership,
     enrolled,
     attestations,

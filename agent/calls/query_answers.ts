@@ -13,9 +13,7 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { GOSSIP } from "../cluster/core/tags.ts";
-import type { CoreDriver } from "../cluster/state/core_driver.ts";
 import type { SerfMember } from "../cluster/state/serf_member.ts";
 import type { EnrolledNodes } from "../cluster/members/enrolled_nodes.ts";
 import type { LocalNode } from "../scheduling/placement/local_node.ts";
@@ -30,6 +28,7 @@ import type { WorkloadManager } from "../workloads/manager.ts";
 import type { LocalCalls } from "./cluster_calls.ts";
 import { owningApplication } from "../spec/replica_name.ts";
 import { isPoolMember } from "../spec/pool_members.ts";
+import { rejectUnknownFields } from "../spec/upstream_fields.ts";
 
 /** Maximum number of gossip queries that are answered concurrently. Further queries are dropped. */
 export const MAX_QUERIES_IN_WORK = 64;
@@ -44,8 +43,6 @@ export interface QueryAnswersOptions {
   local: Pick<LocalNode, "offer" | "start">;
   localCalls: Pick<LocalCalls, "stop">;
   manager: Pick<WorkloadManager, "list">;
-  core: Pick<ClusterCore, "stopAsked">;
-  driver: Pick<CoreDriver, "input">;
   membership: Pick<SerfMember, "answer">;
   enrolled: Pick<EnrolledNodes, "isOpen">;
   attestations: QueryAnswerer;
@@ -152,11 +149,11 @@ export class QueryAnswers {
 
   async #stop(message: ClusterMessage, query: Query): Promise<Uint8Array | undefined> {
     this.#checkOpen("stop a workload");
-    const { id, graceMs } = required(unwrap(message, VmStopRequestSchema));
-    const { localCalls, manager, core, driver } = this.#options;
-    if (!manager.list().some((each) => each.id === id || each.spec.name === id)) {
-      return void driver.input((nowMs) => core.stopAsked(nowMs, id));
-    }
+    const request = required(unwrap(message, VmStopRequestSchema));
+    const { id, graceMs } = request;
+    const { localCalls, manager } = this.#options;
+    if (!manager.list().some((each) => each.id === id || each.spec.name === id)) return undefined;
+    rejectUnknownFields(request);
     const node = await this.#recorded(query, { call: "query/STOP", object: id }, () => {
       return localCalls.stop(id, { graceMs });
     });

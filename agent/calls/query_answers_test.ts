@@ -32,8 +32,6 @@ function start(options: Partial<QueryAnswersOptions> = {}) {
     localCalls: { stop: none },
     manager: { list: () => [] },
     enrolled: { isOpen: true },
-    core: { stopAsked: () => [] },
-    driver: { input() {} },
     membership: {
       answer(_query, payload) {
         const message = decodeClusterMessage(payload);

@@ -1,4 +1,4 @@
 import type { WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 
-/** Returns a workload's state as clients see it. Returns the same object if there is nothing to add. */
+/** Returns a workload's state as clients see it. Does not modify the given state. */
 export type ReportState = (state: WorkloadState) => WorkloadState;

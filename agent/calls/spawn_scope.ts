@@ -67,7 +67,7 @@ export const SPAWN_FIELDS: FieldRules = [
     ttlSeconds: "free",
     discardsOutput: "free",
     ...all("free", "dryRun node constraints spread onePerNode maxPerNode labels"),
-    ...all("refused", "homeTie"),
+    ...all("refused", "homeTie groupId role"),
     isListed(request) {
       request.isListed = false;
     },

@@ -20,9 +20,11 @@ import {
   WorkloadStateSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 
+const BROADCAST_MS = 5_000;
+
 /**
- * A simulated node of the original. It answers queries and broadcasts its workloads in fragments, but has no
- * port for calls from other nodes.
+ * A simulated node of the original, at its commit fc7c7c8. It answers queries and broadcasts its workloads in
+ * fragments every 5 s, but has no port for calls from other nodes.
  */
 export class GoNode implements AsyncDisposable {
   readonly workloads = new Map<string, VmSpawnRequest>();
@@ -38,6 +40,7 @@ export class GoNode implements AsyncDisposable {
   /** Reason for refusing workloads; empty if the node accepts them. */
   refusal = "";
   #nextId = 1;
+  readonly #timer = setInterval(() => this.broadcast(), BROADCAST_MS);
 
   private constructor(readonly serf: Serf) {
     serf.listen((event) => {
@@ -57,11 +60,13 @@ export class GoNode implements AsyncDisposable {
     return new GoNode(await joinAs(node, name, {}));
   }
 
-  /** Broadcasts this node's workloads. Like the original, sends nothing if there are none. */
+  /**
+   * Broadcasts this node's workloads without their environment, also if there are none. The original does so only
+   * at its interval, for which tests need not wait.
+   */
   broadcast(): void {
-    if (this.workloads.size === 0) return;
     const workloads = [...this.workloads].map(([id, sourceRequest]): WorkloadState =>
-      create(WorkloadStateSchema, { id, sourceRequest })
+      create(WorkloadStateSchema, { id, sourceRequest: { ...sourceRequest, env: [] }, ip: "192.168.127.2" })
     );
     const uuid = crypto.randomUUID();
     for (const payload of encodeFragments({ name: this.serf.name, uuid, workloads })) {
@@ -95,6 +100,7 @@ export class GoNode implements AsyncDisposable {
   }
 
   [Symbol.asyncDispose](): Promise<void> {
+    clearInterval(this.#timer);
     return this.serf[Symbol.asyncDispose]();
   }
 

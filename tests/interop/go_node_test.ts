@@ -3,17 +3,23 @@ import { once } from "node:events";
 import { get } from "node:http";
 import { text } from "node:stream/consumers";
 import { create, type DescMessage, type MessageInitShape } from "@bufbuild/protobuf";
+import { createClient } from "@connectrpc/connect";
+import { createConnectTransport } from "@connectrpc/connect-node";
+import { withFields } from "../support/upstream_request.ts";
+import { runCli } from "../../cli/testing/run_cli.ts";
 import { encodeClusterMessage, unwrap } from "../../agent/rpc/cluster_messages.ts";
 import { startNodes } from "../cluster/nodes.ts";
 import { openProxy } from "../../agent/proxy/mod.ts";
 import vectors from "../../gossip/testdata/vectors.json" with { type: "json" };
 import {
   ClusterEvent,
+  ClusterService,
   ErrorResponseSchema,
   NodeSchema,
   VmSpawnRequestSchema,
   VmSpawnResponseSchema,
   VmStopRequestSchema,
+  type WorkloadState,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { freePort } from "../support/free_port.ts";
@@ -47,6 +53,7 @@ Deno.test("rule 9a: Go nodes and ours spawn and stop by query and exchange state
   await using cluster = await startNodes(["n1", "n2"]);
   const [n1, n2] = cluster.nodes;
   await using go = await GoNode.join(n1, "go");
+  const api = `127.0.0.1:${n1.running.apiAddress.port}`;
   const states = { ours: "", theirs: "" };
   const idOf = ({ cluster }: typeof n1.running) => cluster.membership.self.id;
   await until("n2 sees it too", () => n2.running.cluster.core.nodes().some(({ name }) => name === "go"));
@@ -130,8 +137,7 @@ Deno.test("rule 9a: Go nodes and ours spawn and stop by query and exchange state
 
   await t.step("the Go node's last workload, stopped by a query of its kind, is listed no more", async () => {
     const stop = message(ClusterEvent.STOP, VmStopRequestSchema, { id: "many-1" });
-    // Like the original: the query goes to all nodes including the sender, and an empty state is not
-    // broadcast.
+    // Like the original: the query goes to all nodes including the sender, whose next state is empty.
     await go.serf.query("hypercore_query", { payload: stop, timeoutMs: 1_000 });
     assert.equal(go.workloads.size, 0);
     await until("both list none", () => [n1, n2].every((node) => listed(node).size === 0));
@@ -146,6 +152,8 @@ Deno.test("rule 9a: Go nodes and ours spawn and stop by query and exchange state
         cores: 1,
         memory: 64,
         env: ["A=b"],
+        runtime: "runc",
+        group_id: "g-2",
         ports: { 8080: 80 },
       });
       assert.deepEqual([answer.id, answer.node], ["go-1", "go"]);
@@ -153,9 +161,62 @@ Deno.test("rule 9a: Go nodes and ours spawn and stop by query and exchange state
       assert.deepEqual(go.asked.map(({ dryRun }) => dryRun), [true, false]);
       const { imageRef, env, ports } = go.workloads.get("go-1")!;
       assert.deepEqual([imageRef, env, ports], ["web:2", ["A=b"], { 8080: 80 }]);
+      assert.deepEqual(go.asked[1].$unknown, withFields({}, { 8: "g-2" }).$unknown);
       await until("n2 lists it", () => listed(n2).get("go-1") === "go");
     },
   );
+
+  await t.step("the Go node gets no request with a field that it would ignore", async () => {
+    const asked = go.asked.length;
+    const requests = { runtime: { name: "runsc" }, args: ["serve"], disk_bytes: 1 << 30, name: "web" };
+    for (const [field, value] of Object.entries(requests)) {
+      const request = { imageRef: "web:3", [field]: value };
+      await assert.rejects(n1.call(SPAWN, { ...request, node: "go" }), new RegExp(`would ignore "${field}"`));
+      await n1.call(SPAWN, { ...request, dryRun: true }).catch(() => {}); // only the queries matter
+    }
+    await assert.rejects(
+      n1.call(SPAWN, { imageRef: "web:3", runtime: "firecracker", node: "go" }),
+      /"runtime"/,
+    );
+    assert.equal(go.asked.length, asked);
+    const { code, err } = await runCli(["spawn", "web:3", "--node", "go", "--dry-run", "--api", api]);
+    assert.equal(code, 0, err);
+  });
+
+  await t.step("upstream's fields are honoured or rejected, and never published", async () => {
+    const n1Client = createClient(
+      ClusterService,
+      createConnectTransport({ baseUrl: `http://${api}`, httpVersion: "1.1" }),
+    );
+    const spawn = (fields: Record<number, string>) => n1Client.spawn(withFields({ node: "n1" }, fields));
+    const ask = (fields: Record<number, string>) =>
+      go.ask("n1", encodeClusterMessage(ClusterEvent.SPAWN, VmSpawnRequestSchema, withFields({}, fields)));
+    await assert.rejects(spawn({ 99: "x" }), /Cannot accept field 99/);
+    assert.match(unwrap(await ask({ 99: "x" }), ErrorResponseSchema)!.error, /Cannot accept field 99/);
+    await assert.rejects(spawn({ 7: "kata" }), /"runc" or "firecracker"/);
+    // The engine of these nodes may reject a microVM, but must not start a container instead.
+    await spawn({ 7: "firecracker" }).catch(() => {});
+    await ask({ 7: "firecracker" });
+    for (const { id, runtime } of await n1.engine.list()) {
+      assert.equal(runtime, "vm");
+      await n1.call(STOP, { id });
+    }
+
+    const { id } = await spawn({ 7: "runc", 8: "g-1", 9: "worker" });
+    const find = (workloads: WorkloadState[]) => workloads.find((each) => each.id === id);
+    const fieldsOf = ({ ip, swarmId, role }: WorkloadState) => [ip, swarmId, role];
+    const told = () => find(go.fragments.flatMap(({ workloads }) => workloads));
+    await until("n2 and the Go node have it", () => listed(n2).has(id) && told() !== undefined);
+    const published = find(n1.running.cluster.core.list().map(({ workload }) => workload))!;
+    assert.deepEqual(fieldsOf(published), ["", "", ""]);
+    assert.deepEqual(published.sourceRequest!.$unknown ?? [], []);
+    for (
+      const state of [told()!, find(n1.running.calls.list().states.flatMap(({ workloads }) => workloads))!]
+    ) {
+      assert.deepEqual(fieldsOf(state), [published.address, "g-1", "worker"]);
+    }
+    await n1.call(STOP, { id });
+  });
 
   await t.step("a refusal of the Go node is reported to the caller", async () => {
     go.refusal = "no room at all";

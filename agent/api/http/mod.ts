@@ -37,6 +37,7 @@ import { download, upload, withStatus } from "./files.ts";
 import { HttpError } from "./http_error.ts";
 import { NUMBER_FIELDS, openApiDocument, type QueryParameter } from "./openapi.ts";
 import { ownMetrics } from "./own_metrics.ts";
+import { fromUpstream, fromUpstreamJson } from "../../spec/upstream_fields.ts";
 import { type AppContext, type Env, PATH, readRequest, type Route } from "./route.ts";
 import { V1_ROUTES, type V1Options, v1Pattern } from "./v1.ts";
 import { withListing } from "../../spec/labels.ts";
@@ -306,7 +307,7 @@ async function readSpawn(c: AppContext): Promise<VmSpawnRequest> {
   if (!/^application\/json(;|$)/i.test(c.req.header("content-type") ?? "")) {
     throw new HttpError(415, "Cannot read the request body: send content-type application/json");
   }
-  return await readRequest(c, VmSpawnRequestSchema);
+  return fromUpstream(await readRequest(c, VmSpawnRequestSchema, { prepare: fromUpstreamJson }));
 }
 
 function readTail(text: string | undefined): number | undefined {

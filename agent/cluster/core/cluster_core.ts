@@ -407,13 +407,6 @@ export class ClusterCore {
     return this.#input(nowMs, () => this.#routes.servingChanged(application));
   }
 
-  /**
-   * Records that a request to stop a workload was sent to a node that runs the upstream Go implementation.
-   */
-  stopAsked(nowMs: number, id: string): ClusterEffect[] {
-    return this.#input(nowMs, () => this.#upstreamStates.stopAsked(id));
-  }
-
   /** Performs all work that is due at `nowMs`. */
   tick(nowMs: number): ClusterEffect[] {
     return this.#input(nowMs, () => {});

@@ -9,6 +9,7 @@ import {
   VmSpawnResponseSchema,
   type WorkloadState,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { fromUpstream } from "../../spec/upstream_fields.ts";
 import type { PortAccessRecorder } from "../../network/ports/access/recorder.ts";
 import type { CreateOptions } from "../../../runtime/engine.ts";
 import { isInRepository, parseReference, repositoryOf } from "../../../runtime/image/mod.ts";
@@ -252,7 +253,8 @@ export class LocalNode {
   }
 
   /** Returns this node's offer to run a workload. Throws the reason if the node refuses. */
-  async offer(request: VmSpawnRequest): Promise<VmSpawnResponse> {
+  async offer(given: VmSpawnRequest): Promise<VmSpawnResponse> {
+    const request = fromUpstream(given);
     const { nodeName, manager } = this.#options;
     this.#checkOpen();
     await manager.dryRun(this.#addressed(request)).catch((error) => {
@@ -271,7 +273,9 @@ export class LocalNode {
    * returns that instance. Throws the errors of a spawn, `precondition` for a permanently stopped workload,
    * and `conflict` if the node would exceed the limits `siblings` or `maxWorkloads`.
    */
-  async start(request: VmSpawnRequest, options: LocalStart): Promise<VmSpawnResponse> {
+  async start(given: VmSpawnRequest, options: LocalStart): Promise<VmSpawnResponse> {
+    // Go nodes send upstream's fields, and nodes of 0.6.0 pass them on.
+    const request = fromUpstream(given);
     this.#checkCounts(options);
     // Refuse to restart a workload here after a failed move or update (`isReturning`) while another move of
     // that workload to this node is in progress. That move may be about to hand the volumes back to its

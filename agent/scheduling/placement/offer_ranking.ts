@@ -1,20 +1,13 @@
-import { isFieldSet } from "@bufbuild/protobuf";
 import type { Random } from "../../../gossip/random.ts";
-import {
-  type Capacity,
-  type Offer,
-  type VmSpawnRequest,
-  VmSpawnRequestSchema,
-} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Capacity, Offer, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { firstOf } from "../../../runtime/lib/wording/repeats.ts";
 import { hasEnded } from "../../cluster/core/instances.ts";
 import { FIRST_ASKED, MAX_ASKED, MAX_REASONS } from "../../cluster/core/limits.ts";
 import type { ListedInstance, NodeSummary } from "../../cluster/core/reads.ts";
 import type { Judgement } from "../../trust/policy/evaluate.ts";
 import { allocatedMib, claimedBytes, memorySpecOf, reservedMilliCpus } from "../../spec/resources.ts";
-import { isVm } from "../../spec/vm.ts";
+import { ignoredByUpstream } from "../../spec/upstream_fields.ts";
 import { type Exclusion, exclusionOf, type NodeAttributes } from "../../cluster/state/constraints.ts";
-import { isForeign } from "../../cluster/core/tags.ts";
 import { tieText } from "../../spec/home/home_text.ts";
 import { cannot, type RuntimeError } from "../../../runtime/lib/errors.ts";
 import { compareTexts } from "../../../runtime/lib/text.ts";
@@ -22,6 +15,8 @@ import { compareTexts } from "../../../runtime/lib/text.ts";
 /** Properties of a placement candidate, as known by gossip. */
 export interface PlacementCandidate extends NodeAttributes {
   cordoned: boolean;
+  /** Whether the node runs the upstream Go implementation. */
+  isForeign?: boolean;
   /** CPU and memory of the node. Absent for nodes that run the upstream Go implementation. */
   capacity?: Capacity;
   /** Number of workloads on the node that run the requested image. */
@@ -400,7 +395,8 @@ export class OfferRanking {
     }
     if (request.homeTie && request.homeTie.node !== candidate.name) return tieText(request.homeTie);
     if (exclusion !== undefined) return exclusion.reason;
-    if (request.ttlSeconds > 0 && isForeign(candidate)) return "it would ignore the time to live";
+    const ignored = candidate.isForeign ? ignoredByUpstream(request) : undefined;
+    if (ignored !== undefined) return `it runs the upstream Go version, which would ignore "${ignored}"`;
     const judgement = policy?.judge(request, candidate, undefined);
     return judgement !== undefined && "refused" in judgement ? judgement.refused : undefined;
   }
@@ -575,15 +571,9 @@ function policyPoints(score: number): number {
   return WEIGHT.policy * Math.round(score / POLICY_STEP) * POLICY_STEP;
 }
 
-function isCalled({ id, name }: PlacementCandidate, text: string): boolean {
+function isCalled({ id, name }: { id: string; name: string }, text: string): boolean {
   return id === text || name === text;
 }
-
-/**
- * Lowest Protobuf field number of the spawn request fields that only this implementation supports. The
- * upstream Go implementation would ignore these fields and start the workload without them.
- */
-const FIRST_NEW_FIELD = 150;
 
 /** Returns the candidates for a workload's placement, with their properties as known by gossip. */
 export function placementCandidates(
@@ -591,10 +581,7 @@ export function placementCandidates(
   request: VmSpawnRequest,
 ): PlacementCandidate[] {
   const { imageRef, node } = request;
-  const isNew = isVm(request) ||
-    VmSpawnRequestSchema.fields.some((field) =>
-      field.number >= FIRST_NEW_FIELD && isFieldSet(request, field)
-    );
+  const suitsUpstream = ignoredByUpstream(request) === undefined;
   const sameImage = new Map<string, number>();
   const workloads = new Map<string, number>();
   for (const { nodeId, isLive, workload } of core.list()) {
@@ -604,10 +591,14 @@ export function placementCandidates(
     sameImage.set(nodeId, (sameImage.get(nodeId) ?? 0) + 1);
   }
   return core.nodes()
-    .filter((each) => couldTake(each, node) && (!isNew || each.kind === "hypercore"))
-    .map(({ id, name, member, header }) => ({
+    // A Go node that the request names stays a candidate, so that the error says why it cannot run the workload.
+    .filter((each) =>
+      couldTake(each, node) && (suitsUpstream || each.kind === "hypercore" || isCalled(each, node))
+    )
+    .map(({ id, name, kind, member, header }) => ({
       id,
       name,
+      isForeign: kind === "foreign",
       tags: { ...member?.tags, ...header?.tags },
       cordoned: header?.cordoned ?? false,
       capacity: header?.capacity,

@@ -59,7 +59,7 @@ Deno.test("limits rank nodes, but memory that is really free counts for more", (
 });
 
 Deno.test("an upstream node is not asked for a workload with a time to live", () => {
-  const nodes = [candidate("original", { tags: {} }), candidate("agent", { tags: { hc: "3" } })];
+  const nodes = [candidate("original", { isForeign: true }), candidate("agent")];
   assert.deepEqual(placement(nodes, { ttlSeconds: 5 }).ask(), ["agent"]);
 });
 

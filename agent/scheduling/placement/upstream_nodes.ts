@@ -14,6 +14,7 @@ import { cannot } from "../../../runtime/lib/errors.ts";
 import type { ClusterMember } from "../../cluster/core/contract.ts";
 import { askOne, type SerfMember } from "../../cluster/state/serf_member.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../rpc/cluster_messages.ts";
+import { toUpstream } from "../../spec/upstream_fields.ts";
 
 /**
  * Timeout of a spawn request to a node that runs the upstream Go implementation, in milliseconds. Includes
@@ -46,7 +47,7 @@ export class UpstreamNodes {
     const payload = encodeClusterMessage(
       ClusterEvent.SPAWN,
       VmSpawnRequestSchema,
-      create(VmSpawnRequestSchema, { ...request, imageRef: versionOf(request), dryRun: false }),
+      toUpstream({ ...request, imageRef: versionOf(request), dryRun: false }),
     );
     const what = { event: ClusterEvent.SPAWN, schema: VmSpawnResponseSchema, action: "start the workload" };
     const response = await this.#ask(member, payload, { ...what, timeoutMs: GO_SPAWN_MS, signal });

@@ -32,6 +32,10 @@ export function publishedWorkload(given: WorkloadState): PublishedWorkload {
   const source = given.sourceRequest;
   const state = create(WorkloadStateSchema, {
     ...given,
+    // Older nodes would compute another digest of a state with upstream's newer fields.
+    ip: "",
+    swarmId: "",
+    role: "",
     reason: given.reason.slice(0, MAX_REASON_LENGTH),
     backupProblem: given.backupProblem.slice(0, MAX_REASON_LENGTH),
     lastSleep: given.lastSleep.slice(0, MAX_REASON_LENGTH),
@@ -104,6 +108,8 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
     ttlSeconds: source.ttlSeconds,
     expiresAtMs: source.expiresAtMs,
     hostname: source.hostname,
+    groupId: source.groupId,
+    role: source.role,
     publish: source.publish,
     http2Ports: source.http2Ports,
     domains,

@@ -6,6 +6,7 @@ import {
   TombstoneSchema,
   WorkloadStateSchema,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { publishedWorkload } from "./published_workload.ts";
 import { headerDigest, rootHash, signedBytes, stateRoot, workloadDigest } from "./state_digest.ts";
 import { workload } from "../testing.ts";
 
@@ -41,8 +42,8 @@ Deno.test("a root hash is calculated as documented in peer.proto", () => {
 Deno.test("a node of 0.5.0 computes the same digest for a state with fields that it does not know", () => {
   // Such a node encodes the unknown fields last, so their numbers must be higher than all that it knows.
   const known = { count: 34, highestNumber: 460 };
-  assert.equal(
-    WorkloadStateSchema.fields.filter(({ number }) => number <= known.highestNumber).length,
-    known.count,
-  );
+  const unpublished = { ip: "10.0.0.2", swarmId: "g", role: "r" };
+  const published = WorkloadStateSchema.fields.filter(({ localName }) => !(localName in unpublished));
+  assert.equal(published.filter(({ number }) => number <= known.highestNumber).length, known.count);
+  assert.equal(publishedWorkload(workload("a", unpublished)).digest, publishedWorkload(workload("a")).digest);
 });

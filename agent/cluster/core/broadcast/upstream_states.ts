@@ -8,33 +8,25 @@ import {
   type WorkloadState,
   WorkloadStateSchema,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { reportedRuntime, withUpstreamState } from "../../../spec/upstream_fields.ts";
 import type { CoreContext } from "../context.ts";
 import { isRunning } from "../instances.ts";
 import { EVENT_OVERHEAD_BYTES, FRAGMENTS_MS, MAX_EVENT_BYTES, MAX_STATE_WORKLOADS } from "../limits.ts";
 import type { NodeView } from "../state_table.ts";
 import { GOSSIP } from "../tags.ts";
 
-/**
- * Timeout of a stop request to a node that runs the upstream Go implementation, in milliseconds. After the
- * timeout, the workload counts as stopped even without a new state, because such a node publishes nothing
- * once its last workload has stopped.
- */
-const UPSTREAM_STOP_MS = 15_000;
-
 /** Interval at which expired broadcasts are removed, in milliseconds. */
 const SWEEP_MS = 30_000;
 
 /**
  * Exchanges states with nodes that run the upstream Go implementation of Hypercore. Those nodes broadcast
- * only when something changes, so a node's last state stays valid for as long as the node is a live gossip
- * member.
+ * their whole state every 5 s, also an empty one. A node's last state stays valid for as long as the node is a
+ * live gossip member.
  */
 export class UpstreamStates {
   readonly #context: CoreContext;
   readonly #selfName: string;
   readonly #assembler = new FragmentAssembler();
-  /** Pending stop requests to nodes that run the upstream Go implementation, by workload id. */
-  readonly #stopping = new Map<string, { nodeId: string; sinceMs: number }>();
   #dueMs = 0;
   #sweepMs = 0;
   /**
@@ -68,38 +60,13 @@ export class UpstreamStates {
     view.heardMs = nowMs;
   }
 
-  /**
-   * Records a stop request to a node that runs the upstream Go implementation. If the node publishes no state
-   * before the timeout, the workload counts as stopped.
-   */
-  stopAsked(id: string): void {
-    const { nowMs, instances, table } = this.#context;
-    const instance = instances.of(id).find(({ nodeId }) => table.get(nodeId)?.kind === "foreign");
-    if (instance !== undefined) this.#stopping.set(id, { nodeId: instance.nodeId, sinceMs: nowMs });
-  }
-
-  #endStopped(): void {
-    const { nowMs, table } = this.#context;
-    for (const [id, { nodeId, sinceMs }] of this.#stopping) {
-      const view = table.get(nodeId);
-      const known = view?.state?.workloads;
-      if (known?.has(id) && view!.heardMs <= sinceMs && nowMs - sinceMs < UPSTREAM_STOP_MS) continue;
-      this.#stopping.delete(id);
-      if (!known?.has(id) || view!.heardMs > sinceMs) continue;
-      const workloads = [...known.values()].map(({ state }) => state).filter((state) => state.id !== id);
-      const state = create(NodeStateResponseSchema, { ...view!.state!.header, workloads });
-      const outcome = table.applyForeign(nodeId, state);
-      if (outcome.kind === "applied") this.#context.copied(view!, outcome.ids, false);
-    }
-  }
-
   /** Drops the partly received state broadcasts of a member that was removed. */
   forget(view: NodeView): void {
     this.#assembler.forget(view.member.name);
   }
 
   /**
-   * Removes expired fragments and stopped workloads. If the cluster has live nodes that run the upstream Go
+   * Removes expired fragments. If the cluster has live nodes that run the upstream Go
    * implementation, also broadcasts this node's state in the upstream format.
    */
   tick(): void {
@@ -108,7 +75,6 @@ export class UpstreamStates {
       this.#sweepMs = nowMs + SWEEP_MS;
       this.#assembler.sweep(nowMs);
     }
-    if (this.#stopping.size > 0) this.#endStopped();
     if (nowMs < this.#dueMs) return;
     this.#dueMs = nowMs + FRAGMENTS_MS;
     if (!this.#context.isMixed) return;
@@ -240,7 +206,8 @@ export function encodeFragments({ name, uuid, workloads, beacon }: Broadcast): U
  * Returns a workload with only the fields that the upstream Go implementation knows. It is safe to include
  * `env`, because published workloads contain no values of environment variables.
  */
-function original({ id, sourceRequest, proof }: WorkloadState): WorkloadState {
+function original(state: WorkloadState): WorkloadState {
+  const { id, sourceRequest, proof, ip, swarmId, role } = withUpstreamState(state);
   const source = sourceRequest && create(VmSpawnRequestSchema, {
     cores: sourceRequest.cores,
     memory: sourceRequest.memory,
@@ -248,7 +215,7 @@ function original({ id, sourceRequest, proof }: WorkloadState): WorkloadState {
     ports: sourceRequest.ports,
     env: sourceRequest.env,
   });
-  return create(WorkloadStateSchema, { id, sourceRequest: source, proof });
+  return create(WorkloadStateSchema, { id, sourceRequest: source, proof, ip, swarmId, role });
 }
 
 /** A decoded fragment of a state broadcast. */
@@ -265,6 +232,10 @@ export function decodeFragment(payload: Uint8Array): Fragment | Error {
   let state: NodeStateResponse;
   try {
     state = fromBinary(NodeStateResponseSchema, payload);
+    for (const { sourceRequest } of state.workloads) {
+      const runtime = sourceRequest && reportedRuntime(sourceRequest);
+      if (sourceRequest && runtime) sourceRequest.runtime = runtime;
+    }
   } catch (cause) {
     return new Error("Cannot read a state fragment: it is not a NodeStateResponse", { cause });
   }
