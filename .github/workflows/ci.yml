@@ -100,6 +100,7 @@ jobs:
         include:
           - { runner: ubuntu-24.04, file: hypercore-linux-amd64 }
           - { runner: ubuntu-24.04-arm, file: hypercore-linux-arm64 }
+          - { runner: ubuntu-26.04, file: hypercore-linux-amd64 }
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 20
     steps:
@@ -110,6 +111,8 @@ jobs:
         run: chmod +x ${{ matrix.file }} && sudo ./${{ matrix.file }} install --yes
       - name: Run a container from a registry
         run: sudo hypercore run --rm docker.io/library/busybox:1.37 uname -m | grep -Fx "$(uname -m)"
+      - name: Signal a process of the same container, which AppArmor must allow
+        run: sudo hypercore run --rm docker.io/library/busybox:1.37 sh -c 'sleep 60 & kill $!'
       - name: Show the agent's log
         if: failure()
         run: sudo journalctl --no-pager --unit hypercore

@@ -28,6 +28,9 @@ export const APPARMOR_PROFILE = `profile ${PROFILE_NAME} flags=(attach_disconnec
   signal receive peer=crun,
   signal peer=${PROFILE_NAME},
   ptrace peer=${PROFILE_NAME},
+  # The label of a container's processes with kernel.apparmor_restrict_unprivileged_unconfined=1, as on Ubuntu 26.04.
+  signal peer=${PROFILE_NAME}//&unconfined,
+  ptrace peer=${PROFILE_NAME}//&unconfined,
 
   deny mount,
   deny pivot_root,

@@ -72,3 +72,17 @@ Deno.test("a new agent replaces the loaded AppArmor profile by one with packet s
     await Deno.remove(dir, { recursive: true });
   }
 });
+
+Deno.test("a container's processes may signal and trace each other also where the kernel stacks their label", async () => {
+  const args = ["--skip-kernel-load", "--skip-cache"];
+  const { code, stderr } = await runCommand({
+    program: "apparmor_parser",
+    args,
+    stdin: APPARMOR_PROFILE,
+    timeoutMs: 30_000,
+  });
+  assert.equal(code, 0, stderr);
+  for (const rule of ["signal", "ptrace"]) {
+    assert(APPARMOR_PROFILE.includes(`\n  ${rule} peer=hypercore-container//&unconfined,\n`), rule);
+  }
+});

@@ -45,7 +45,14 @@ const STEPS: Record<string, Step> = {
 
   async "a workload has a user namespace and an AppArmor profile"(machine) {
     const seen = await machine.run("hypercore exec web cat /proc/1/uid_map /proc/1/attr/current");
-    assert.match(seen, /^0 +[1-9]\d* +\d+\n\S+ \(enforce\)$/);
+    assert.match(seen, /^0 +[1-9]\d* +\d+\nhypercore-container( \(enforce\)|\/\/&unconfined \(mixed\))$/);
+  },
+
+  async "a workload's processes can signal and inspect each other, also with Ubuntu's setting"(machine) {
+    const setting = "/proc/sys/kernel/apparmor_restrict_unprivileged_unconfined";
+    assert.equal(await machine.run(`[ -e ${setting} ] && cat ${setting} || echo 1`), "1");
+    // The kernel checks the right to trace a process before it shows the process's namespaces.
+    await machine.run("hypercore exec web sh -c 'sleep 60 & readlink /proc/$!/ns/pid && kill $!'");
   },
 
   async "the kernel enforces the limits of a workload"(machine) {

@@ -23,6 +23,8 @@ set -euo pipefail
 source "$(dirname "$0")/../../tools/env.sh"
 
 readonly TIMEOUT_SECONDS=900
+# Ubuntu 26.04 has this setting, which changes the AppArmor label of containers. Debian 12's kernel ignores it.
+readonly AS_ON_UBUNTU=sysctl.kernel.apparmor_restrict_unprivileged_unconfined=1
 readonly BASE_PACKAGES="systemd-sysv udev dbus apparmor openssh-server sudo iproute2 procps ca-certificates"
 suite=${VM_SUITE:?}
 vm_arch=${VM_ARCH:-amd64}
@@ -125,7 +127,7 @@ boot() {
   # cache=unsafe loses nothing when QEMU is killed: the host's cache is the machine's disk.
   # norandmaps loads a program at the same addresses each time. With QEMU 7.2, that halves the CPU time of a repeated command of ours.
   outside "${qemu[@]}" -m "${VM_MIB:-3072}" -nodefaults -display none \
-    -kernel "$dir/kernel" -initrd "$dir/initrd" -append "root=/dev/vda ro console=$console net.ifnames=0 mitigations=off norandmaps loglevel=4" \
+    -kernel "$dir/kernel" -initrd "$dir/initrd" -append "root=/dev/vda ro console=$console net.ifnames=0 mitigations=off norandmaps loglevel=4 $AS_ON_UBUNTU" \
     -drive "file=$own/disk,format=raw,if=virtio,cache=unsafe" -device virtio-rng-pci \
     -netdev "tap,id=lan,ifname=tap$node,script=no,downscript=no" -device "virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:00:00:0$node" \
     -chardev "file,id=console,path=$own/console,append=on" -serial chardev:console -daemonize -pidfile "$own/pid"
