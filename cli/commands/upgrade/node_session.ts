@@ -79,8 +79,10 @@ export class NodeSession implements AsyncDisposable {
     if (await this.login.run("id -u", { signal }) !== "0") {
       // -k ignores sudo's cached credentials, which could expire during the upgrade.
       this.#root.shell = "sudo -k -n sh";
-      await this.login.run("LC_ALL=C sudo -k -n sh -c :", { signal }).catch(async (cause) => {
-        if (!reasonOf(cause).includes("password is required") || !io.stdinIsTerminal) {
+      await this.login.run("sudo -k -n sh -c :", { signal }).catch(async (cause) => {
+        // sudo and sudo-rs have different words for a missing password, and no exit code of its own for it.
+        const hasSudo = () => this.login.run("command -v sudo", { signal }).then(() => true, () => false);
+        if (!io.stdinIsTerminal || !await hasSudo()) {
           throw new Error(`${reasonOf(cause)}; log in as root, or allow sudo without a password`, { cause });
         }
         const password = `${await readHidden(`password for sudo on ${label}: `, io)}\n`;
