@@ -5,8 +5,8 @@ import { CONTAINER_INTERFACE, newVethName } from "./interface_names.ts";
 import { type AddressRange, addressRanges } from "./freed_addresses.ts";
 import type { Subnet } from "./subnet.ts";
 
-/** Version of the CNI specification; the newest that all plugins of Debian 12 support. */
-const CNI_VERSION = "1.0.0";
+/** Version of the CNI specification; the first with CHECK, and the newest that Ubuntu 22.04's plugins support. */
+const CNI_VERSION = "0.4.0";
 
 /** Timeout of a CNI plugin, in milliseconds. It is long because host-local and iptables wait for locks. */
 const CNI_PLUGIN_TIMEOUT_MS = 60_000;
@@ -94,8 +94,8 @@ export class CniDriver {
       "precondition",
       supported === undefined
         ? `the CNI plugin ${program} does not run; reinstall the package containernetworking-plugins`
-        : `the CNI plugin ${program} is older than release 1.0, as on Ubuntu 22.04; ` +
-          "upgrade the machine to Ubuntu 24.04, Debian 12 or later",
+        : `the CNI plugin ${program} does not support version ${CNI_VERSION} of CNI; ` +
+          "upgrade the package containernetworking-plugins",
     );
   }
 

@@ -50,6 +50,22 @@ Deno.test("a ruleset can be parsed from its listing", () => {
   assert.doesNotMatch(rules, /veth1/);
 });
 
+Deno.test("the CNI plugins of Ubuntu 22.04 are accepted, and called in a version that they know", async () => {
+  const supportedVersions = ["0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0"];
+  const cni = new CniDriver({
+    cniPath: ["/bin"],
+    run({ stdin }) {
+      const code = supportedVersions.includes(JSON.parse(String(stdin)).cniVersion) ? 0 : 1;
+      return Promise.resolve({ code, stdout: JSON.stringify({ supportedVersions }), stderr: "" });
+    },
+  });
+  await cni.checkVersion("sh");
+  const plugin = { type: "sh" };
+  await cni.call({ verb: "ADD", network: "n", plugin, containerId: "c", netnsPath: "/n", ifName: "eth0" });
+  supportedVersions.pop();
+  await assert.rejects(cni.checkVersion("sh"), /does not support version 0\.4\.0 of CNI; upgrade/);
+});
+
 Deno.test("a canceled plugin call gets time to end; later calls are not started", async () => {
   const abort = new AbortController();
   let calls = 0;

@@ -23,8 +23,8 @@ Deno.test("a machine that cannot work is told why, and recovers after its repair
     Deno.writeTextFile(`${bin}/${name}`, `#!/bin/sh\n${script}\n`, { mode: 0o755 });
   agent.wrapper = ["env", `PATH=${bin}:${Deno.env.get("PATH")}`];
   agent.flags = ["--cni-path", bin, "--cni-path", "/usr/lib/cni"];
-  // These two answer like the programs of Ubuntu 22.04.
-  await install("host-local", `echo '{"cniVersion":"0.4.0","supportedVersions":["0.3.1","0.4.0"]}'`);
+  await install("host-local", `echo '{"cniVersion":"0.3.1","supportedVersions":["0.3.0","0.3.1"]}'`);
+  // The version of Ubuntu 22.04.
   await install("restic", "echo restic 0.12.1 compiled with go1.18.1 on linux/amd64");
   await install(
     SHIM,
@@ -34,7 +34,10 @@ Deno.test("a machine that cannot work is told why, and recovers after its repair
 
   await t.step("old CNI plugins keep the agent from being ready", async () => {
     const repair = async () => {
-      assert.equal(await checkPrints(agent, /host-local is older than release 1\.0.*upgrade the machine/), 2);
+      assert.equal(
+        await checkPrints(agent, /host-local does not support version 0\.4\.0.*upgrade the package/),
+        2,
+      );
       assert.equal(await agent.isReady(), false);
       await Deno.remove(`${bin}/host-local`);
     };
