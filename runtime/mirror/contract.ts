@@ -72,9 +72,10 @@ export interface BlockStore {
   /**
    * Returns a message if this node lacks a program or device for storing volume copies ({@linkcode lacks}),
    * or a QEMU feature that only a resync needs. Use this only for health reports, because a node without
-   * those QEMU features can still store a mirror.
+   * those QEMU features can still store a mirror. A node without copies may go without QEMU, so it gets a
+   * message only if it has a QEMU that cannot store one.
    */
-  defect(): Promise<string | undefined>;
+  defect(options?: { hasCopies?: boolean }): Promise<string | undefined>;
   /**
    * Returns a handle for a volume copy, which need not exist yet. `id` matches `[\w-]{1,64}`. `image` is the
    * path of the image file, in an existing directory.

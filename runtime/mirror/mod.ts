@@ -26,7 +26,7 @@ import { ExportSockets } from "./export_socket.ts";
 import { PrimaryStack } from "./primary.ts";
 import { Hashing, Image } from "./image.ts";
 import { installedDaemon } from "./path/daemon_check.ts";
-import { missingForCopies } from "./requirements.ts";
+import { missingForCopies, tryDaemon } from "./requirements.ts";
 import { checkInterfaces } from "./resync/unstable_interfaces.ts";
 import { SystemCalls } from "./system_calls.ts";
 
@@ -57,18 +57,29 @@ export class QemuBlockStore implements BlockStore, Disposable {
    * Undefined until a version has passed.
    */
   #soundDaemon: string | undefined;
+  /** Identifies the version of qemu-storage-daemon that has passed {@linkcode tryDaemon}. */
+  #triedDaemon: string | undefined;
 
   constructor(options: BlockStoreOptions) {
     this.#options = options;
   }
 
-  lacks(): Promise<string | undefined> {
-    return missingForCopies();
+  async lacks(): Promise<string | undefined> {
+    const missing = await missingForCopies();
+    if (missing !== undefined) return missing;
+    const { program, key } = await installedDaemon(this.#options);
+    if (key === this.#triedDaemon) return undefined;
+    // A trial that times out on a busy machine proves nothing, and must not keep the node from storing a copy.
+    return await tryDaemon(program).then((lack) => {
+      if (lack === undefined) this.#triedDaemon = key;
+      return lack;
+    }, () => undefined);
   }
 
-  async defect(): Promise<string | undefined> {
+  async defect({ hasCopies = true } = {}): Promise<string | undefined> {
+    if (!hasCopies && await missingForCopies() !== undefined) return undefined;
     const lack = await this.lacks();
-    if (lack !== undefined) return lack;
+    if (lack !== undefined || !hasCopies) return lack;
     const { program, key } = await installedDaemon(this.#options);
     if (key === this.#soundDaemon) return undefined;
     const defect = await checkInterfaces(program);

@@ -1,4 +1,4 @@
-import { helperEnvironment } from "../lib/command.ts";
+import { helperEnvironment, runCommand } from "../lib/command.ts";
 import { findProgram } from "../lib/programs.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { commandLine } from "../lib/wording/command_line.ts";
@@ -23,6 +23,37 @@ export const EXPORT_PORTS: readonly number[] = Array.from(
 const PROGRAMS = { [DAEMON_PROGRAM]: "qemu-system-common qemu-utils", mke2fs: "e2fsprogs", bash: "bash" };
 /** Devices that mirrored volumes need, with their kernel modules. */
 const DEVICES = { "/dev/fuse": "fuse", "/dev/loop-control": "loop" };
+const TRIAL_TIMEOUT_MS = 30_000;
+
+/**
+ * Returns a message with a remedy if QEMU's storage daemon cannot export a `quorum` node through FUSE, and otherwise
+ * undefined. Both features can be left out of a build, and its schema lists `quorum` regardless. Needs root.
+ * Throws if the trial cannot be run.
+ */
+export async function tryDaemon(
+  program = findProgram(DAEMON_PROGRAM, helperEnvironment().PATH.split(":")) ?? DAEMON_PROGRAM,
+): Promise<string | undefined> {
+  const node = {
+    driver: "quorum",
+    "node-name": "trial",
+    "vote-threshold": 1,
+    children: [{ driver: "null-co" }],
+  };
+  // Any regular file serves as the mount point, because the mount exists only in the trial's own namespace.
+  const file = { type: "fuse", id: "trial", "node-name": "trial", mountpoint: program, "allow-other": "off" };
+  const { code, stderr } = await runCommand({
+    program: "unshare",
+    args: [
+      ...["--mount", program, "--blockdev", JSON.stringify(node), "--export", JSON.stringify(file)],
+      ...["--chardev", "stdio,id=qmp", "--monitor", "chardev=qmp"],
+    ],
+    stdin: '{"execute":"qmp_capabilities"}\n{"execute":"quit"}\n',
+    timeoutMs: TRIAL_TIMEOUT_MS,
+  });
+  if (code === 0) return undefined;
+  const reason = stderr.trim().split("\n").at(-1)!.replace(/^.*\}: /, "") || `exit code ${code}`;
+  return `${DAEMON_PROGRAM} fails a trial (${reason}); install a QEMU that has FUSE exports and the driver quorum`;
+}
 
 /**
  * Returns a message with a remedy if this machine lacks a program or device for mirrors, and otherwise

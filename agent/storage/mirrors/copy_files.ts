@@ -119,11 +119,13 @@ export class CopyFiles {
   }
 
   /**
-   * Returns which requirement this node lacks for serving its existing volume copies, for example after a
-   * package upgrade. Returns undefined if it lacks none.
+   * Returns which requirement this node lacks for volume copies, for example after a package
+   * upgrade. Returns undefined if it lacks none.
    */
   async defect(): Promise<string | undefined> {
-    return this.#files.size === 0 ? undefined : await this.#options.blocks.defect();
+    const { blocks, isExcluded } = this.#options;
+    const hasCopies = this.#files.size > 0;
+    return isExcluded && !hasCopies ? undefined : await blocks.defect({ hasCopies });
   }
 
   /** Returns how many of the ports for mirrors are in use: one for each copy that is exported. */

@@ -15,7 +15,7 @@ import { runCommand } from "../../../runtime/lib/command.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
-import { missingForCopies } from "../../../runtime/mirror/requirements.ts";
+import { missingForCopies, tryDaemon } from "../../../runtime/mirror/requirements.ts";
 import { readFirewall } from "../../../runtime/network/foreign_firewalls/mod.ts";
 import { CALL_TIMEOUT_MS, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
@@ -353,7 +353,7 @@ async function tryContainer({ grpcBindAddr, token, dataDir }: AgentSettings, io:
  * already been reported by `installPackages`.
  */
 async function printMissingRequirements(io: Io): Promise<void> {
-  const lack = await missingForCopies();
+  const lack = await missingForCopies() ?? await tryDaemon().catch(reasonOf);
   if (lack !== undefined) await io.out(`this node cannot store mirrored volumes: ${lack}\n`);
   const error = await requireRestic().catch((error) => error);
   if (error instanceof OldResticError) {

@@ -36,6 +36,24 @@ for (const path of ["two-trip", "one-trip"] as const) {
   });
 }
 
+Deno.test("a QEMU without FUSE exports or quorum is found before the node has a copy", async () => {
+  const daemon = `${await storageDaemonDir("two-trip")}/${DAEMON_PROGRAM}`;
+  await using node = await machine();
+  for (const feature of ["fuse", "quorum"]) {
+    // The real daemon gets a name that it does not know in place of the feature's.
+    const rename =
+      `for each; do shift; set -- "$@" "$(echo "$each" | sed 's/"${feature}"/"no-${feature}"/')"; done`;
+    await node.install(DAEMON_PROGRAM, `${rename}; exec ${daemon} "$@"`);
+    const message = new RegExp(`fails a trial \\([^{]*no-${feature}.*\\); install a QEMU that has`);
+    assert.match((await node.store.lacks())!, message);
+    assert.match((await node.store.defect({ hasCopies: false }))!, message);
+  }
+  await node.install(DAEMON_PROGRAM, `exec ${daemon} "$@"`);
+  assert.equal(await node.store.lacks(), undefined);
+  Deno.env.set("PATH", "/nonexistent");
+  assert.equal(await node.store.defect({ hasCopies: false }), undefined);
+});
+
 Deno.test("an image has the same features of ext4, whatever the machine prefers", async () => {
   await using node = await machine();
   const config = `${node.dir}/mke2fs.conf`;

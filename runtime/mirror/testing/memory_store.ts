@@ -50,7 +50,7 @@ export class MemoryBlockStore implements BlockStore {
   }
 
   lacks = () => Promise.resolve(this.lacking);
-  defect = this.lacks;
+  defect = ({ hasCopies = true } = {}) => hasCopies ? this.lacks() : Promise.resolve(undefined);
 
   copy(id: string, image: string): MemoryCopy {
     const copy = this.#copies.get(checkedId(id)) ??

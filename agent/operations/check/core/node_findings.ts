@@ -146,8 +146,13 @@ export function ownProblems(
     found.push({ status: "warning", topic: "backup", subject, text, remedy: UPGRADE_RESTIC });
   }
   if (probe.copyDefect !== "") {
-    const wording = explained("its mirrored volumes are at risk", probe.copyDefect);
-    const remedy = `install the packages that ${subject} had before its last upgrade, or a later Hypercore`;
+    const problem = probe.refusesCopies
+      ? "it cannot store mirrored volumes"
+      : "its mirrored volumes are at risk";
+    const wording = explained(problem, probe.copyDefect);
+    const remedy = probe.refusesCopies
+      ? `repair that on ${subject}; if it is to store no copies, give it the tag copies=no`
+      : `install the packages that ${subject} had before its last upgrade, or a later Hypercore`;
     found.push({ status: "warning", topic: "programs", subject, ...wording, remedy });
   }
   if (probe.removablePackages.length > 0) {
