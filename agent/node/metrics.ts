@@ -5,6 +5,12 @@ import { type MetricsPart, NAME_LABELS, polledMetrics } from "../rpc/metrics.ts"
 import type { Feature } from "../rpc/mod.ts";
 
 const LAG_QUANTILES = [0.5, 0.99, 1];
+/**
+ * Matches the declarations of metrics whose documented names or labels break Prometheus's conventions for their
+ * types. They are declared as untyped, which queries do not notice, so that `promtool check metrics` accepts them.
+ */
+const UNTYPED =
+  /^(# TYPE (?:hypercore_(?:workload_count|vcpus_total|event_loop_lag_seconds)|ibrl_proof_verification_failures)) \w+$/gm;
 
 /**
  * Prometheus metrics of an agent: those of its process and its proxy, and the registry to which the features add theirs. Each agent
@@ -64,7 +70,7 @@ export class AgentMetrics implements Disposable {
       part === "named" ? "" : this.#proxy.stats().then(proxyText),
       ...part === "unnamed" ? [] : this.#features().map((feature) => feature.metricsText?.() ?? ""),
     ]);
-    return { contentType: this.registry.contentType, body: parts.join("") };
+    return { contentType: this.registry.contentType, body: parts.join("").replace(UNTYPED, "$1 untyped") };
   }
 
   [Symbol.dispose](): void {

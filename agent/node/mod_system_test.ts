@@ -328,6 +328,13 @@ Deno.test("health checks, metrics and OpenAPI are served", async () => {
   agent.engine.setReachable(true);
   await (await post(`${agent.http}/spawn`, '{"image_ref":"web:1"}')).text();
   const [, metrics] = await text("/metrics");
+  // The rules of `promtool check metrics` for names and types.
+  for (const [, name, type] of metrics.matchAll(/^# TYPE (\S+) (?!untyped)(\w+)$/gm)) {
+    assert.equal(name.endsWith("_total"), type === "counter", name);
+    assert.doesNotMatch(name, /_(count|sum|bucket|ms|gauge|counter)$/);
+    assert.doesNotMatch(metrics, new RegExp(`^${name}\\{.*\\bquantile=`, "m"));
+    assert.match(metrics, new RegExp(`^# HELP ${name} \\S`, "m"));
+  }
   assert.match(metrics, /^hypercore_workload_count 1$/m);
   assert.match(metrics, /^hypercore_broadcast_skipped_total 0$/m);
   assert.match(metrics, /^hypercore_ibrl_beacon_connected 0$/m);

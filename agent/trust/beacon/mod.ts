@@ -126,7 +126,7 @@ export function verifiedClaim(core: Pick<ClusterCore, "nodes">, nodeId: string):
   return node?.isVerified && node.header !== undefined ? stateClaim(nodeId, node.header) : undefined;
 }
 
-const LATENCY_BUCKETS_MS = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 5_000];
+const LATENCY_BUCKETS_SECONDS = [0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 5];
 
 /** Names of the gauge for the registry's connection: upstream's program uses the first, and its guide the second. */
 const CONNECTED_NAMES = ["hypercore_ibrl_beacon_connected", "ibrl_beacon_connected"];
@@ -150,9 +150,9 @@ function observer(registry: Registry): (observation: BeaconObservation) => void 
     ["type", "result"],
   );
   const latency = histogram(
-    "ibrl_beacon_attestation_latency_ms",
-    "Time to request and verify another node's attestation, milliseconds",
-    { buckets: LATENCY_BUCKETS_MS },
+    "ibrl_beacon_attestation_latency_seconds",
+    "Time to request and verify another node's attestation",
+    { buckets: LATENCY_BUCKETS_SECONDS },
   );
   const refused = counter(
     "hypercore_states_refused_total",
@@ -176,7 +176,7 @@ function observer(registry: Registry): (observation: BeaconObservation) => void 
       }
       case "asked":
         attestations.inc({ type: observation.type, result: observation.result });
-        return latency.observe(observation.latencyMs);
+        return latency.observe(observation.latencyMs / 1000);
       case "state-refused":
         return refused.inc({ via: observation.via });
       case "registry":

@@ -86,7 +86,20 @@ export async function openPolicies(options: PoliciesOptions): Promise<Policies> 
  * Histogram buckets for the duration of a policy evaluation, milliseconds. An evaluation takes microseconds for one node and
  * milliseconds for thousands of nodes.
  */
-const LATENCY_BUCKETS_MS = [0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250];
+const LATENCY_BUCKETS_SECONDS = [
+  0.00005,
+  0.0001,
+  0.00025,
+  0.0005,
+  0.001,
+  0.0025,
+  0.005,
+  0.01,
+  0.025,
+  0.05,
+  0.1,
+  0.25,
+];
 
 /** Registers the metrics of the placement policies, and returns a function that updates them. */
 function observer(registry: Registry): (observation: PolicyObservation) => void {
@@ -97,9 +110,9 @@ function observer(registry: Registry): (observation: PolicyObservation) => void 
   ]);
   const evaluations = counter("ibrl_policy_evaluations_total", "Evaluations of a policy", ["outcome"]);
   const latency = histogram(
-    "ibrl_policy_evaluation_latency_ms",
-    "Duration of a policy evaluation, milliseconds",
-    { buckets: LATENCY_BUCKETS_MS },
+    "ibrl_policy_evaluation_latency_seconds",
+    "Duration of a policy evaluation",
+    { buckets: LATENCY_BUCKETS_SECONDS },
   );
   const reloads = counter("hypercore_policy_reloads_total", "Reloads of changed policy files", ["outcome"]);
   // Initialize the counter of each outcome to zero, so that Prometheus rates include the first event.
@@ -109,7 +122,7 @@ function observer(registry: Registry): (observation: PolicyObservation) => void 
     switch (observation.kind) {
       case "evaluation":
         evaluations.inc({ outcome: observation.outcome });
-        return latency.observe(observation.durationMs);
+        return latency.observe(observation.durationMs / 1000);
       case "violation":
         return violations.inc({ rule: observation.rule, mode: observation.mode });
       case "reload":

@@ -199,7 +199,7 @@ function remoteVerifier(
   };
 }
 
-const LATENCY_BUCKETS_MS = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 5_000];
+const LATENCY_BUCKETS_SECONDS = [0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 5];
 
 /**
  * Registers the metrics about proofs, and returns a function that updates them. The metrics have the same
@@ -207,15 +207,15 @@ const LATENCY_BUCKETS_MS = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 5_000];
  */
 function observer(registry: Registry): (observation: ProofObservation) => void {
   const { counter, histogram } = eventMetrics(registry);
-  const buckets = LATENCY_BUCKETS_MS;
+  const buckets = LATENCY_BUCKETS_SECONDS;
   const generation = histogram(
-    "ibrl_proof_generation_latency_ms",
-    "Time to measure, sign and store a proof, milliseconds",
+    "ibrl_proof_generation_latency_seconds",
+    "Time to measure, sign and store a proof",
     { buckets },
   );
   const aggregation = histogram(
-    "ibrl_proof_aggregation_latency_ms",
-    "Duration of a round of proofs for all running workloads, milliseconds",
+    "ibrl_proof_aggregation_latency_seconds",
+    "Duration of a round of proofs for all running workloads",
     { buckets },
   );
   const verifications = counter("ibrl_proof_verifications_total", "Verifications of proofs by result", [
@@ -227,9 +227,9 @@ function observer(registry: Registry): (observation: ProofObservation) => void {
   return (observation) => {
     switch (observation.kind) {
       case "generated":
-        return generation.observe(observation.durationMs);
+        return generation.observe(observation.durationMs / 1000);
       case "aggregated":
-        return aggregation.observe(observation.durationMs);
+        return aggregation.observe(observation.durationMs / 1000);
       case "failed":
         return unmade.inc();
       case "verified":

@@ -211,7 +211,7 @@ Deno.test("nodes exchange signed beacons and attestations", async (t) => {
   const [asker, asked] = [await metricsOf(n1), await metricsOf(n2)];
   assert.match(asker, /ibrl_beacon_attestations_total\{type="NODE_IDENTITY",result="verified"\} [4-9]/);
   assert.match(asker, /ibrl_beacon_attestations_total\{type="NODE_IDENTITY",result="refused"\} [1-9]/);
-  assert.match(asker, /ibrl_beacon_attestation_latency_ms_count [1-9]/);
+  assert.match(asker, /ibrl_beacon_attestation_latency_seconds_count [1-9]/);
   assert.match(asker, /ibrl_beacon_connected 0/);
   assert.match(asked, /ibrl_beacon_attestations_total\{type="STATE_HASH",result="signed"\} [1-9]/);
   assert.match(asked, /ibrl_beacon_attestations_total\{type="WORKLOAD",result="answer-refused"\} 1/);

@@ -229,7 +229,7 @@ Deno.test("each example policy selects the right one of three different nodes", 
       for (const outcome of ["admitted", "refused"]) {
         assert.ok(metric(asking, `ibrl_policy_evaluations_total\\{outcome="${outcome}"\\}`) > 0, outcome);
       }
-      assert.ok(metric(asking, "ibrl_policy_evaluation_latency_ms_count") > 0);
+      assert.ok(metric(asking, "ibrl_policy_evaluation_latency_seconds_count") > 0);
       const violations = (rule: string, mode: string) =>
         metric(asking, `ibrl_policy_violations_total\\{rule="${rule}",mode="${mode}"\\}`);
       assert.ok(violations("rules.max_price_per_gb", "enforce") > 0);

@@ -136,7 +136,7 @@ async function rejectsAndRestricts({ agent, dir }: Site): Promise<void> {
   const metrics = await agent.metrics();
   assert.match(metrics, /ibrl_policy_violations_total\{rule="permissions\.max_cores",mode="enforce"\} 3/);
   assert.match(metrics, /ibrl_policy_evaluations_total\{outcome="admitted"\} 2/);
-  assert.match(metrics, /ibrl_policy_evaluation_latency_ms_count [1-9]/);
+  assert.match(metrics, /ibrl_policy_evaluation_latency_seconds_count [1-9]/);
   await agent.ok("stop", "--grace", "0", id, closed);
 }
 

@@ -135,8 +135,8 @@ Deno.test("resource usage is proven from start to stop across a crash and a kill
     const metrics = await agent.metrics();
     for (
       const pattern of [
-        /^ibrl_proof_generation_latency_ms_count [1-9]/m,
-        /^ibrl_proof_aggregation_latency_ms_count [1-9]/m,
+        /^ibrl_proof_generation_latency_seconds_count [1-9]/m,
+        /^ibrl_proof_aggregation_latency_seconds_count [1-9]/m,
         /^ibrl_proof_verifications_total\{result="VALID"\} [1-9]/m,
         /^ibrl_proof_verification_failures 1/m,
         /^hypercore_proof_failures_total 0/m,
