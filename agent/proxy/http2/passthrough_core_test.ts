@@ -74,7 +74,7 @@ const only = (bytes: Uint8Array) => frames(bytes)[0];
 Deno.test("a relayed stream ends after request and response, and its data passes unchanged", () => {
   const { core, statuses } = relay();
   const sent = core.fromClient(head(1)[0])!;
-  const requestId = describe(sent)[0].at(-1);
+  const requestId = describe(sent).flat().at(-1);
   assert.match(String(requestId), /^[0-9a-f-]{36}$/);
   assert.deepEqual(describe(sent), [[FrameType.Headers, 1, "POST", "app", "::1", requestId]]);
   assert.equal(core.fromClient(data(1, Flag.EndStream)), undefined);
