@@ -270,7 +270,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       for await (
         const message of options.restarts.restart(application, { ...optionsOf(context), services, graceMs })
       ) {
-        if (message.event.case === "outcome" && !message.event.value.problem) {
+        if (message.event?.case === "outcome" && !message.event.value.problem) {
           yield* switchSchedules(application, { ...scheduleStops, services, isStopped: false });
         }
         yield message;
