@@ -83,15 +83,16 @@ Deno.test("the npm package is a client that needs neither /proc, GNU tools nor F
     const { code } = await child.status;
     assert.equal(code, 130);
   });
-  await t.step("the everyday commands work", async () => {
+  await t.step("the everyday commands work", async (t) => {
+    assert.match(await run("check shop", { code: 2 }), /shop\/web is running/);
     for (
       const line of [
-        ...["help", "config", "completion zsh", "ps", "apps", "logs web", "inspect web", "check shop"],
+        ...["help", "config", "completion zsh", "ps", "apps", "logs web", "inspect web"],
         ...["volume list", "image list", "build", "run --rm web true", "restart", "backup list shop"],
         ...["checkout shop ../second", "deploy --yes", "rollback --yes"],
         ...["stop", "down --volumes --yes"],
       ]
-    ) await run(line);
+    ) await t.step(line, async () => void await run(line));
   });
   await t.step("what needs a node's executable names the remedy", async () => {
     assert.match(await run("node add root@127.0.0.1", { code: 1 }), /only a client; .* with --binary/);
