@@ -17,6 +17,8 @@ export interface Mounting {
   name: string;
   releases: readonly ServiceRelease[];
   directories: Pick<AppFolders, "volumes" | "origins" | "home">;
+  /** The files that its last deploy has read, relative to the project's directory. */
+  projectFiles?: readonly string[];
   /** Names of the volumes that its services use. */
   volumes: readonly string[];
 }
@@ -92,12 +94,14 @@ function dataPlaces(application: Mounting): Map<string, MountedPlace> {
 }
 
 /** Reports whether a directory has files that a deploy reads, such as the Compose file, `.env` or a build context. */
-function hasProjectFiles({ volume, subpath }: Place, { directories }: Mounting): boolean {
+function hasProjectFiles({ volume, subpath }: Place, { directories, projectFiles = [] }: Mounting): boolean {
   const { volumes, origins, home } = directories;
   const managed = volumes.find((each) => each.volume === volume);
   if (managed === undefined) {
     const seeded = origins.find((each) => each.volume === volume && each.kind === "project");
-    return seeded !== undefined && /^(\.\.?\/?)*$/.test(posix.join(seeded.path, subpath));
+    if (seeded === undefined) return false;
+    const path = posix.join(seeded.path, subpath);
+    return /^(\.\.?\/?)*$/.test(path) || projectFiles.some((file) => isWithin(file, path));
   }
   const path = posix.join(managed.path, subpath);
   return home !== undefined && (isWithin(home.folder, path) || controlsProject(path, home));

@@ -88,3 +88,19 @@ Deno.test("a managed directory fills the volumes of an application that was depl
     left: ["web:/app"],
   });
 });
+
+Deno.test("a directory that was sent with a variable file in it is not copied", () => {
+  const seeded = (name: string) => {
+    const origins = ["config", "data"].map((path) => ({
+      volume: `${name}.${path}`,
+      kind: "project",
+      path: `./${path}`,
+    }));
+    const mounts = [`${name}.config:/config`, `${name}.data:/data`];
+    return { ...application(name, mounts, { directories: { origins } }), projectFiles: ["config/app.env"] };
+  };
+  assert.deepEqual(plan(seeded("prod"), seeded("test")), {
+    copied: ["prod.data > test.data"],
+    left: ["web:/config"],
+  });
+});

@@ -1,8 +1,9 @@
 /** Plans and words a restore that gives one application the data of another. */
 
-import { create } from "@bufbuild/protobuf";
+import { create, fromBinary } from "@bufbuild/protobuf";
 import { type CopiedPart, CopiedPartSchema } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { type Preview, PreviewSchema } from "../../../proto/gen/hypercore/v1/preview_pb.ts";
+import { ProjectSchema } from "../../../proto/gen/hypercore/v1/project_pb.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../runtime/lib/wording/command_line.ts";
 import type { ClusterCore } from "../../cluster/core/cluster_core.ts";
@@ -14,7 +15,7 @@ import type { AppRestorePoint, RestorePoints } from "./restore_points.ts";
 const OTHER_FILES = "other files in the same volume or project directory stay, but what is written to them " +
   "during the copy may be only in the kept volumes. Services that use them restart too";
 
-type Store = Pick<AppStore, "record" | "releases" | "directories" | "rollout">;
+type Store = Pick<AppStore, "record" | "releases" | "directories" | "rollout" | "revisions">;
 
 interface CopyRequest {
   application: string;
@@ -58,6 +59,7 @@ export function planCopy(
     name,
     releases: store.releases(name),
     directories: store.directories.get(name),
+    projectFiles: projectFilesOf(name, store),
     volumes: restorePoints.currentVolumes(name).map(({ name }) => name),
   });
   const backedUp = sources.map(({ name }) => name);
@@ -81,6 +83,12 @@ export function planCopy(
     })
   );
   return { application, from, action, parts, volumes, left };
+}
+
+function projectFilesOf(application: string, store: Store): string[] {
+  const key = store.revisions.get(application, store.record(application)?.revision ?? "")?.project;
+  const stored = key ? store.revisions.content(key) : undefined;
+  return stored ? fromBinary(ProjectSchema, stored).files.map(({ path }) => path) : [];
 }
 
 export function copyPreview(copy: DataCopy, atMs: number): Preview {
