@@ -18,7 +18,8 @@ const ASSIGNMENT = /^\s*(?:export\s+)?(\w+)\s*=/;
 const OTHER_VARIABLES = [envName("config"), JOIN_TOKEN_VARIABLE, "HYPERCORE_CACHE_DIR"];
 /** The flags without which the agent would become the first node of an empty cluster. */
 const DECISIVE_FLAGS = ["data-dir", "data-mount", "config", "join"];
-const REMEDY = 'write it as NAME=value, without "export" or a comment, and restart the service';
+const REMEDY =
+  'write it as NAME=value, without "export" or a comment, and start the agent with that file as its environment';
 
 /** A line of the settings file that does not have the effect that it seems to have. */
 export interface FaultyLine {

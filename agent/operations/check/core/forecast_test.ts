@@ -233,6 +233,14 @@ Deno.test("a database waits after a death that leaves too few nodes for its min_
   assert.match(linesOf(scene)[0], /^waits: .* min_copies of volume pg/);
 });
 
+Deno.test("check reports a node without copies whose QEMU could not store one", () => {
+  const scene = new Scene(3);
+  scene.set(["n2"], { probe: { refusesCopies: true, copyDefect: "its QEMU fails a trial" } });
+  const { text, remedy } = problemsOf(scene).find(({ topic }) => topic === "programs")!;
+  assert.equal(text, "it cannot store mirrored volumes: its QEMU fails a trial");
+  assert.match(remedy, /copies=no/);
+});
+
 Deno.test("check reports disks, clocks, versions, ports, late backups and restores", () => {
   const scene = new Scene(5);
   const { state, volumes: [{ register }] } = database(scene);
