@@ -91,6 +91,6 @@ Deno.test("any node verifies another's chain of proofs", async (t) => {
   assert.match(metrics, /ibrl_proof_verification_failures 1/);
   const own = await (await fetch(`http://127.0.0.1:${n1.running.httpAddress.port}/metrics`)).text();
   for (const name of ["generation", "aggregation"]) {
-    assert.match(own, new RegExp(`ibrl_proof_${name}_latency_ms_count [1-9]`));
+    assert.match(own, new RegExp(`ibrl_proof_${name}_latency_seconds_count [1-9]`));
   }
 });
