@@ -93,7 +93,7 @@ Deno.test("a directory that was sent with a variable file in it is not copied", 
   const seeded = (name: string) => {
     const origins = ["config", "data"].map((path) => ({
       volume: `${name}.${path}`,
-      kind: "project",
+      kind: "project" as const,
       path: `./${path}`,
     }));
     const mounts = [`${name}.config:/config`, `${name}.data:/data`];

@@ -7,7 +7,7 @@ const secret = (byte: number, atMs = 0) => fake<StoredRecord>({ contentHash: Uin
 
 Deno.test("only a running process with another value is outdated, whatever the clocks say", () => {
   const state = {
-    status: "running",
+    status: "running" as const,
     secretsStamp: stampOf([secret(1), secret(2), secret(1)]),
     startedAtMs: 5n,
   };
@@ -17,6 +17,6 @@ Deno.test("only a running process with another value is outdated, whatever the c
 });
 
 Deno.test("a process without a stamp is outdated if it is older than a secret", () => {
-  const state = { status: "running", secretsStamp: "", startedAtMs: 5n };
+  const state = { status: "running" as const, secretsStamp: "", startedAtMs: 5n };
   assert.deepEqual([4, 6].map((atMs) => isOutdated(state, [secret(1, atMs)])), [false, true]);
 });

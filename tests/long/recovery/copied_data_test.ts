@@ -30,7 +30,7 @@ Deno.test("restore --from copies the mounted data of a project, and nothing else
     nodes.push(owned.use(await DiskNode.create(options)));
     const agent = await boot(nodes[index], lan, index);
     agent.flags = ["--cluster-bind-addr", `${TestLan.address(index)}:7946`, "--profile", "lan"];
-    if (index > 0) agent.flags.push("--join", await joinAddress(nodes[0].agent));
+    if (index > 0) agent.flags = [...agent.flags, "--join", await joinAddress(nodes[0].agent)];
     await agent.run();
   }
   const [home] = nodes, agents = nodes.map(({ agent }) => agent);
