@@ -85,6 +85,7 @@ Deno.test("the npm package is a client that needs neither /proc, GNU tools nor F
   });
   await t.step("the everyday commands work", async (t) => {
     assert.match(await run("check shop", { code: 2 }), /shop\/web is running/);
+    const env = { HYPERCORE_TOKEN: agent.token };
     for (
       const line of [
         ...["help", "config", "completion zsh", "ps", "apps", "logs web", "inspect web"],
@@ -92,7 +93,7 @@ Deno.test("the npm package is a client that needs neither /proc, GNU tools nor F
         ...["checkout shop ../second", "deploy --yes", "rollback --yes"],
         ...["stop", "down --volumes --yes"],
       ]
-    ) await t.step(line, async () => void await run(line));
+    ) await t.step(line, async () => void await run(line, { env }));
   });
   await t.step("what needs a node's executable names the remedy", async () => {
     assert.match(await run("node add root@127.0.0.1", { code: 1 }), /only a client; .* with --binary/);
