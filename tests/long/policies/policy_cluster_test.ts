@@ -237,7 +237,7 @@ Deno.test("each example policy selects the right one of three different nodes", 
       assert.ok(metric(asking, 'ibrl_proof_verifications_total\\{result="VALID"\\}') > 0);
       const proving = await n2.metrics();
       for (const name of ["generation", "aggregation"]) {
-        assert.ok(metric(proving, `ibrl_proof_${name}_latency_ms_count`) > 0, name);
+        assert.ok(metric(proving, `ibrl_proof_${name}_latency_seconds_count`) > 0, name);
       }
     },
   );
