@@ -12,6 +12,7 @@ HYPERCORE_BUILD=bundle tools/build.sh "$package"
 rm "$package"/{agent,proxy,proxy_worker,sandbox_helper}.js
 sed -i 's/"bundled"/"npm"/' "$package/build.json"
 version=$(sed 's/.*"version": "\([^"]*\)".*/\1/' "$package/build.json")
+# The package's name has a capital, which npm allows no new package. So nobody can publish one that "npm update" would fetch.
 sed "s/@VERSION@/$version/; s/@DENO@/$deno_version/" tools/client/manifest.json >"$package/package.json"
 install -m 755 tools/client/hypercore.mjs "$package"
 cp LICENSE tools/deno-flags "$package"

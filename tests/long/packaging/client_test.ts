@@ -10,7 +10,7 @@ const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
  * Linux finds itself remains.
  */
 const AS_ON_A_MAC = /* sh */ `mount -t tmpfs none /proc; mkdir /proc/self
-ln -s "$0/lib/node_modules/hypercore-client/node_modules/deno/deno" /proc/self/exe
+ln -s "$0/lib/node_modules/Hypercore-client/node_modules/deno/deno" /proc/self/exe
 exec setpriv --reuid=65534 --regid=65534 --clear-groups env PATH="$0/bin" HOME="$0" "$@"`;
 /** Code before the client's own, which ends it at any use of FFI. */
 const WITHOUT_FFI = 'Deno.dlopen = () => { console.trace("FFI"); Deno.exit(99); };\n';
@@ -28,7 +28,7 @@ Deno.test("the npm package is a client that needs neither /proc, GNU tools nor F
   using stack = new DisposableStack();
   const home = stack.adopt(Deno.makeTempDirSync(), (dir) => Deno.removeSync(dir, { recursive: true }));
   const sh = (script: string) => execFileSync("sh", ["-ec", script, ROOT], { cwd: home, encoding: "utf8" });
-  const installed = `${home}/lib/node_modules/hypercore-client`;
+  const installed = `${home}/lib/node_modules/Hypercore-client`;
   sh(`npm install --global --prefix . --ignore-scripts "$("$0/tools/client.sh" .)"
     ln -s "$(node -p process.execPath)" bin/node
     mkdir -p shop/conf shop/data shop/large; cd shop; echo FROM scratch >Dockerfile; echo GREETING=hello >vars
