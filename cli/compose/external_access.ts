@@ -31,6 +31,7 @@ export interface ReadFile {
  */
 export class AccessCollector {
   readonly #reaches = new Map<string, ExternalAccess>();
+  readonly #contents: Map<string, ReadFile>;
   readonly #given: string;
   readonly #isProject: boolean;
   /** Path of the project directory, with symbolic links resolved. */
@@ -47,8 +48,9 @@ export class AccessCollector {
   /** `directory` is the absolute path of the project directory, and `home` is the user's home directory. */
   constructor(
     directory: string,
-    { home, managed }: { home?: string; managed: readonly ManagedDirectorySpec[] },
+    { home, managed, contents }: { home?: string; managed: readonly ManagedDirectorySpec[]; contents?: Map<string, ReadFile> },
   ) {
+    this.#contents = contents ?? new Map();
     this.managed = managed;
     this.#given = directory;
     const resolved = STREAM_DIRECTORY.test(directory) ? undefined : this.source(directory);
@@ -131,8 +133,11 @@ export class AccessCollector {
    */
   read(path: string, maxBytes: number): ReadFile {
     if (!this.readFiles.has(path)) {
-      using file = openPath(this.sourcePaths.get(path)!);
-      this.readFiles.set(path, { data: file.read(maxBytes), stat: file.stat });
+      const source = this.sourcePaths.get(path)!;
+      using file = this.#contents.has(source.realPath) ? undefined : openPath(source);
+      const content = file ? { data: file.read(maxBytes), stat: file.stat } : this.#contents.get(source.realPath)!;
+      if (source.isStream || !content.stat.isFile) this.#contents.set(source.realPath, content);
+      this.readFiles.set(path, content);
     }
     return this.readFiles.get(path)!;
   }

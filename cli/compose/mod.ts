@@ -22,6 +22,7 @@ import { closeLabeledUrls } from "./service/routes/proxy_labels.ts";
 import { completeRoutes } from "./service/routes/service_routes.ts";
 import { readService } from "./service/mod.ts";
 import { linkNetworks } from "./service/namespace_keys.ts";
+import { addDockerNetworks } from "./service/docker_names.ts";
 import { pinReaders } from "./service/pinned_directories.ts";
 import { settlePorts } from "./service/ports.ts";
 import type { Project } from "./service_draft.ts";
@@ -38,7 +39,7 @@ import { parseImageName } from "../../runtime/image/reference.ts";
  * column and key at the first error.
  */
 export function readApplication(input: ComposeInput): ComposeApplication {
-  const { model, name, isNamedByFiles, isNamedByUser, variables, notes, reaches, files, folder } = readModel(
+  const { model, name, composeName, variable, isNamedByFiles, isNamedByUser, variables, notes, reaches, files, folder } = readModel(
     input,
   );
   const contents = new Contents(name);
@@ -94,7 +95,9 @@ export function readApplication(input: ComposeInput): ComposeApplication {
       text: `${printable(name)} is treated as unset, because Compose files cannot read HYPERCORE_* variables`,
     });
   }
-  const own = addServiceAccesses(services, { name, isNamedByFiles, reaches });
+  // Docker's names of the networks are outside a token's scope.
+  const inDocker = input.kept?.isScoped ? [] : addDockerNetworks(services, { name, variable });
+  const own = addServiceAccesses(services, { name, isNamedByFiles, reaches, inDocker });
   return {
     application: create(ApplicationSchema, {
       name,
@@ -108,6 +111,8 @@ export function readApplication(input: ComposeInput): ComposeApplication {
         services: services.map(({ service }) => service),
       }),
     }),
+    names: { name, composeName, isNamedByUser, folder: reaches.folder },
+    kept: input.kept,
     inactiveServices: inactive.map(([key]) => serviceNameOf(key)),
     orphans: orphanSetting(variables),
     notes: notes.all,

@@ -9,11 +9,10 @@ import { ModelReader } from "./model/mod.ts";
 import {
   findProjectFiles,
   nameOfDirectory,
-  normalizedName,
-  parseApplicationName,
 } from "./model/project_files.ts";
 import type { Variables } from "./model/variables.ts";
 import { Notes } from "./notes.ts";
+import { composeNameOf, normalizedName, parseProjectName } from "./project_name.ts";
 import type { ComposeApplication, ComposeInput, ProjectOutline } from "./types.ts";
 import { entriesOf, entryOf, invalid, parsedBy, plain, textsOf, type Value } from "./value.ts";
 
@@ -34,7 +33,7 @@ export const ROOT_KEYS = [
  * Throws {@linkcode UsageError} with file, line, column and key at the first error.
  */
 export function readOutline(input: ComposeInput): ProjectOutline {
-  const { model, name, isNamedByFiles, reaches, variables } = readModel(input);
+  const { model, name, composeName, isNamedByFiles, isNamedByUser, reaches, variables } = readModel(input);
   const sections = [...entriesOf(entryOf(model, "services"))];
   const services = new Map<string, string>();
   for (const [key, section] of sections) {
@@ -46,6 +45,8 @@ export function readOutline(input: ComposeInput): ProjectOutline {
   }
   return {
     name,
+    composeName,
+    isNamedByUser,
     services,
     keys: new Map(sections.map(([key]) => [serviceNameOf(key), key])),
     activeServices: sections.filter(([, section]) => isActive(section, activeProfiles(input, variables))).map(
@@ -73,25 +74,26 @@ export function readModel(input: ComposeInput) {
   const expected = given || nameOfDirectory(folder);
   let result = read(expected);
   const own = entryOf(result.model, "name");
-  const name = given || own === undefined
-    ? parsedName(expected)
-    : parsedBy(own, (text) => parseApplicationName(normalizedName(text) || text));
+  const composeName = given || own === undefined
+    ? (!given && expected) || parsedName(expected)
+    : parsedBy(own, (text) => composeNameOf(text) || parseProjectName(text));
+  const { name = normalizedName(composeName), variable = composeName } = input.kept ?? {};
   // Read the Compose files again if the project's final name differs from the expected one, because they may
   // refer to COMPOSE_PROJECT_NAME.
-  if (name !== expected) result = read(name);
+  if (variable !== expected) result = read(variable);
   for (const [key, value] of result.model.entries) {
     if (!ROOT_KEYS.includes(key)) {
       throw invalid(value, "there is no such key in Compose, or it is not supported");
     }
   }
   const isNamedByUser = Boolean(input.projectName ?? input.environment.COMPOSE_PROJECT_NAME);
-  const isNamedByFiles = !isNamedByUser && name !== defaultName;
-  return { ...result, name, files, folder, reaches, isNamedByFiles, isNamedByUser };
+  const isNamedByFiles = !isNamedByUser && normalizedName(composeName) !== normalizedName(defaultName);
+  return { ...result, name, composeName, variable, files, folder, reaches, isNamedByFiles, isNamedByUser };
 }
 
 function parsedName(text: string): string {
   try {
-    return parseApplicationName(text);
+    return parseProjectName(text);
   } catch (error) {
     throw new UsageError(`${(error as Error).message}; give one with -p`, { cause: error });
   }

@@ -31,8 +31,8 @@ export function readResolvedFile(
   input: ComposeInput,
   services: readonly Service[],
 ): { file: ResolvedFile; profiles: string[] } {
-  const { model, name, variables } = readModel(input);
-  const file: ResolvedFile = { name, services: {} };
+  const { model, name, composeName, variables } = readModel(input);
+  const file: ResolvedFile = { name: composeName, services: {} };
   const sections = entriesOf(entryOf(model, "services"));
   for (const [key, section] of sections) {
     const service = services.find(({ name }) => name === serviceNameOf(key));

@@ -1,4 +1,5 @@
 import type { Application } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ReadFile } from "./external_access.ts";
 import type { Note } from "../output/notes.ts";
 import type { ResolvedPath } from "../../runtime/trees/resolved_paths.ts";
 
@@ -32,6 +33,29 @@ export interface ComposeInput {
   home?: string;
   /** Absolute path of the working directory. */
   cwd: string;
+  /** What was read from pipes, by path, so that the files can be read again with this input. */
+  contents?: Map<string, ReadFile>;
+  /** What the cluster has decided for the project. If absent, the application counts as new. */
+  kept?: {
+    /** Name of the application. */
+    name: string;
+    /** Value of COMPOSE_PROJECT_NAME. */
+    variable: string;
+    /** Whether the user's token has a scope. */
+    isScoped?: boolean;
+  };
+}
+
+/** The names of a Compose project. */
+export interface NamedProject {
+  /** Name of the application in the cluster. */
+  name: string;
+  /** Name that Compose gives the project; see project_name.ts. */
+  composeName: string;
+  /** Whether `-p` or the user's environment has chosen the name. */
+  isNamedByUser: boolean;
+  /** Path of the project directory, with symbolic links resolved. Absent if there are no Compose files. */
+  folder?: string;
 }
 
 /**
@@ -45,8 +69,9 @@ export interface ManagedDirectorySpec {
 }
 
 /** An application read from Compose files, with the images that must be built before its deployment. */
-export interface ComposeApplication {
+export interface ComposeApplication extends Pick<ComposeInput, "kept"> {
   application: Application;
+  names: NamedProject;
   /** Names of the services whose profiles are not active. */
   inactiveServices: readonly string[];
   /**
@@ -182,9 +207,7 @@ export interface BuildInput {
 }
 
 /** The application and service names of a Compose project. */
-export interface ProjectOutline {
-  /** Name of the application in the cluster. */
-  name: string;
+export interface ProjectOutline extends NamedProject {
   /**
    * Maps each name that a user may give for a service (cluster name, Compose key or `container_name`) to the
    * service's name in the cluster.
@@ -199,8 +222,6 @@ export interface ProjectOutline {
    * COMPOSE_REMOVE_ORPHANS or COMPOSE_IGNORE_ORPHANS.
    */
   orphans?: ComposeApplication["orphans"];
-  /** Path of the project directory, with symbolic links resolved. Absent if there are no Compose files. */
-  folder?: string;
   /**
    * Path of the project directory, if the application's name was taken from the Compose files. Absent if the
    * name was chosen in another way.

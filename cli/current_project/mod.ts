@@ -8,12 +8,13 @@ import { resolve } from "node:path";
 import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { connectApi } from "../client/mod.ts";
 import { defaultFiles, existing, NO_VARIABLE_FILE } from "../compose/model/default_files.ts";
+import { composeNameOf, formerName, normalizedName } from "../compose/project_name.ts";
 import type { ComposeInput, ProjectOutline } from "../compose/types.ts";
 import { UsageError } from "../exit.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions, ProjectOptions } from "../options/mod.ts";
 import { printable } from "../output/mod.ts";
-import { isWorkloadId, serviceNameOf } from "../parse/values.ts";
+import { isWorkloadId } from "../parse/values.ts";
 import { awayDirectory } from "./away_directory.ts";
 import { homeOfSudoUser } from "./sudo_user.ts";
 
@@ -28,6 +29,8 @@ export interface Lookup {
    * the application name that the files give.
    */
   isReadOnly?: boolean;
+  /** Whether the command removes services. It then asks if the application may belong to another project. */
+  removes?: boolean;
 }
 
 /** Returns the input for the Compose reader. Flags after the command take precedence over those before it. */
@@ -47,6 +50,7 @@ export function composeInput(options: ClientOptions & ProjectOptions, io: Io): C
     // user has asked to act as someone else.
     home: userHome ?? ((io.env("USER") ?? "root") === "root" ? homeOfSudoUser(io) : undefined),
     cwd: io.cwd(),
+    contents: new Map(),
   };
 }
 
@@ -87,7 +91,8 @@ export async function outlineOfFiles({ options, io }: Lookup): Promise<ProjectOu
   if (
     input.files.length > 0 || input.projectDirectory || io.env("COMPOSE_FILE") || await hasImpliedFiles(input)
   ) {
-    return (await import("../compose/outline.ts")).readOutline(input);
+    const outline = (await import("../compose/outline.ts")).readOutline(input);
+    return { ...outline, name: await applicationName(outline.composeName, { options, io }) };
   }
 }
 
@@ -105,13 +110,20 @@ export async function findProject({ options, io }: Lookup): Promise<ProjectOutli
 
 function givenName({ options, io }: Lookup): string | undefined {
   const given = options.project?.projectName ?? io.env("COMPOSE_PROJECT_NAME");
-  return given ? serviceNameOf(given) : undefined;
+  return given ? composeNameOf(given.replaceAll(".", "-")) || given : undefined;
 }
 
-async function deployedOutline(name: string, { options, io }: Lookup): Promise<ProjectOutline> {
+async function applicationName(composeName: string, lookup: Lookup): Promise<string> {
+  if (formerName(composeName) === undefined) return normalizedName(composeName) || composeName;
+  return await (await import("./identity.ts")).applicationOf(composeName, lookup);
+}
+
+async function deployedOutline(composeName: string, { options, io }: Lookup): Promise<ProjectOutline> {
+  const name = await applicationName(composeName, { options, io });
   const { findApplication } = await import("../client/names.ts");
   const { services = [] } = await findApplication(connectApi(options, io), name) ?? {};
-  return { name, services: new Map(services.map(({ name }) => [name, name])) };
+  const isNamedByUser = givenName({ options, io }) !== undefined;
+  return { name, composeName, isNamedByUser, services: new Map(services.map(({ name }) => [name, name])) };
 }
 
 /**
@@ -127,7 +139,13 @@ export async function resolveNames(given: readonly string[], lookup: Lookup): Pr
   });
   if (project === undefined) return plain;
   const services = given.map((text) => resolveService(text, project));
-  if (given.length === 0 || services.some(Boolean)) await requireOwn(project, lookup);
+  if (given.length === 0 || services.some(Boolean)) {
+    await requireOwn(project, lookup);
+    if (lookup.removes) {
+      const { confirmProject, lookUp } = await import("./identity.ts");
+      await confirmProject(project, { ...lookup, known: await lookUp(project.name, lookup), verb: "remove" });
+    }
+  }
   return given.length === 0 ? [project.name] : services.map((service, i) => service ?? plain[i]);
 }
 
@@ -183,7 +201,7 @@ export function ambiguity(text: string, spellings: Readonly<Record<string, strin
  * keeps an untrusted Compose file from directing a command such as `down -v` at another application.
  */
 async function requireOwn(
-  { name, namingDirectory: folder }: ProjectOutline,
+  { name, composeName, namingDirectory: folder }: ProjectOutline,
   { io, isReadOnly }: Lookup,
 ): Promise<void> {
   if (isReadOnly || folder === undefined) return;
@@ -191,6 +209,6 @@ async function requireOwn(
   if (await isOwnApplication(name, { folder, io })) return;
   throw new UsageError(
     `the Compose files in this directory define the application "${name}", which you have not deployed from here; ` +
-      `"${commandLine`hypercore -p ${name} COMMAND`}" selects it`,
+      `"${commandLine`hypercore -p ${composeName} COMMAND`}" selects it`,
   );
 }

@@ -4,6 +4,12 @@ import type { ExternalAccess } from "../compose/types.ts";
 import type { Io } from "../io.ts";
 import { printable } from "../output/mod.ts";
 
+/**
+ * Consent key which records that the user checked the application out to this directory. Like `-p`, a
+ * checkout means that the user chose the application's name.
+ */
+export const CHECKED_OUT = "checkout";
+
 /** What identifies a project on this machine. */
 export interface ProjectKey {
   folder: string;

@@ -103,10 +103,13 @@ export class Remover {
   #directoriesAfterRemoval(name: string, action: string) {
     const { store, appVolumes, nowMs } = this.#options;
     const before = new AppDirectories(this.#options).of(name);
+    const claims = claimsToStore(name, this.#options);
     const directories = {
       ...before,
+      // Without claims or mounts, nothing is left that another project could take over.
+      identity: claims || before.rootMounts.length > 0 ? before.identity : undefined,
       servedUntilMs: before.isFromDocker && !store.isWithheld(name) ? nowMs() : before.servedUntilMs,
-      claims: claimsToStore(name, this.#options),
+      claims,
     };
     const { isRemoving, revision } = store.record(name)!;
     if (isRemoving || store.revisions.get(name, revision) === undefined) return directories;

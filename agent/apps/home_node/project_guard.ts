@@ -22,6 +22,7 @@ import {
 import type { AppStore } from "../store/app_store.ts";
 import { requireRoot } from "../validation/token_changes.ts";
 import { checkMountRole, checkMounts, isOfNode } from "../validation/token_mounts.ts";
+import { identityAfter } from "./project_identity.ts";
 import { cannot } from "../../../runtime/lib/errors.ts";
 
 export interface ProjectGuardOptions {
@@ -93,13 +94,15 @@ export class ProjectGuard {
    * deployment. `services` lists all services that the application will have, with their final mounts.
    */
   afterDeploy(
-    { home: from, trustsTokens, wantsCopies }: Application,
+    application: Application,
     { folders, client, action, services, isChosen }: Asking & {
       services: readonly Service[];
       isChosen: (service: string) => boolean;
     },
   ): AppFolders {
-    if (!isRoot(client)) return { ...folders, wantsCopies };
+    const { home: from, trustsTokens, wantsCopies } = application;
+    const identity = identityAfter(application, { before: folders.identity, action });
+    if (!isRoot(client)) return { ...folders, wantsCopies, identity };
     const { nodeId, nodeName } = this.#options;
     const rootMounts = nodeMounts(services, { folders, isChosen });
     // `readPaths` lists the host paths that the CLI has read for the deployment. If only some services are
@@ -111,6 +114,7 @@ export class ProjectGuard {
       ...folders,
       rootMounts,
       wantsCopies,
+      identity,
       home: from?.folder ? { ...from, node: nodeName, nodeId, readPaths } : undefined,
       hadRealPaths: folders.hadRealPaths || (from !== undefined && rootMounts.length > 0),
       hasReservedPaths: limitsTokens(folders) || rootMounts.length > 0,

@@ -29,7 +29,7 @@ import {
   StopAppRequestSchema,
   UpdateImageRequestSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { ProjectFileSchema, ProjectSchema } from "../../../proto/gen/hypercore/v1/project_pb.ts";
+import { ProjectFileSchema, ProjectIdentitySchema, ProjectPlaceSchema, ProjectSchema } from "../../../proto/gen/hypercore/v1/project_pb.ts";
 import { SPAWN_FIELDS } from "../../calls/spawn_scope.ts";
 import { changes, type ClientApi, clientApi, OWN_DATA, READ } from "../../rpc/access.ts";
 import { all, ownApplication, ownWorkload, rules } from "../../rpc/scope.ts";
@@ -104,6 +104,7 @@ export function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         ...all("nested", "services contents sources project"),
         ...all("refused", "folders home trustsTokens"),
         wantsCopies: "free",
+        identity: "nested",
       }),
       rules(ServiceSchema, {
         ...all("free", "pullPolicy pullRefreshSeconds updateParallelism updateDelayMs"),
@@ -122,6 +123,8 @@ export function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       }),
       rules(ProjectFileSchema, all("free", "path data isDirectory mode uid gid service target")),
       rules(ServiceScheduleSchema, { ...all("free", "cron timeZone"), isHeld: "refused" }),
+      rules(ProjectIdentitySchema, { place: "nested", ...all("free", "name variable") }),
+      rules(ProjectPlaceSchema, all("free", "node nodeId directoryId")),
       rules(DependencySchema, all("free", "service condition restart optional")),
       rules(ContentSchema, all("free", "digest data")),
       // A token with a limited scope may send any volume names here, because the handler ignores volumes that

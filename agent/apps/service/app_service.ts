@@ -32,6 +32,7 @@ import { awaitFirstCopies, type FirstCopiesOptions } from "../volumes/first_copi
 import { changeSources, type SourceChangesOptions } from "../stored_copies/source_changes.ts";
 import type { ImageChoice } from "../versions/image_choice.ts";
 import type { ImageUpdates } from "../versions/image_updates.ts";
+import { projectFacts } from "../home_node/project_identity.ts";
 import type { AppInventory } from "../inventory/mod.ts";
 import type { LeftVolumes } from "../home_node/left_volumes.ts";
 import type { OriginCopies } from "../origins/origin_copies.ts";
@@ -210,6 +211,11 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         folders: { ...known.folders!, updatedImages },
         isOnlyNode: options.core.nodes().length === 1,
         home: homes.of(application),
+        project: projectFacts(application, {
+          store: options.store,
+          hasVolumes: options.inventory.volumes(application).some(({ isOwned }) => isOwned),
+          scope: scopeOf(context),
+        }),
         shared: scopeOf(context) === undefined ? homes.sharedWith(application) : [],
         sharedVolumes: scopeOf(context) === undefined ? homes.volumesSharedWith(application) : [],
       };

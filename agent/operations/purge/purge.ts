@@ -312,6 +312,7 @@ function withoutDeployment(stored: AppFolders): AppFolders {
     hasReservedPaths: limitsTokens(stored),
     updatedImages: [],
     privateUrls: [],
+    identity: undefined,
     mounts: [],
     copyId: "",
     keptBackup: undefined,

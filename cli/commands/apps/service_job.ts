@@ -10,6 +10,7 @@ import type { Api } from "../../client/mod.ts";
 import { findApplication } from "../../client/names.ts";
 import { isRootOnNode } from "../../client/on_node.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
+import { confirmProject, SAME_PROJECT } from "../../current_project/identity.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { type Interrupt, untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -95,6 +96,9 @@ export async function startServiceJob(
   checkChoices(application.services, options);
   await confirmOlderJob(name, mounting);
   application.home = planHome({ ...mounting, services: [], isJob: true });
+  await confirmProject(project.names, { ...command, verb: "run" });
+  // The deployment of the job's dependencies must not ask again.
+  options.grant = [...options.grant ?? [], SAME_PROJECT];
   const mounts = await planJobMounts(mounting);
   await confirmUnmountedDisks(mounts.rows, mounting);
   await askForJob(mounts, { ...mounting, flags });

@@ -1,4 +1,4 @@
-import { normalizedName } from "../../compose/model/project_files.ts";
+import { normalizedName } from "../../compose/project_name.ts";
 import { realPath } from "../../compose/external_access.ts";
 import type { Deployment } from "../apps/deployment/deployment.ts";
 import type { ForeignPath } from "../apps/mounts/directories_to_manage.ts";

@@ -56,7 +56,8 @@ export async function run(
       : await (await import("../apps/service_job.ts")).startServiceJob(service, {
         flags: (await import("../apps/job_flags.ts")).asInCompose(
           request,
-          composeInput({ ...options, envFile: options.project?.envFile }, io),
+          await (await import("../apps/project/kept_names.ts")).withKeptNames(
+            composeInput({ ...options, envFile: options.project?.envFile }, io), { options: { ...options, backup: undefined }, io }),
         ),
         options,
         api,

@@ -8,6 +8,7 @@ import { managedDirectories } from "../managed_directories.ts";
 import { isLink } from "../../../runtime/trees/resolved_paths.ts";
 import { statOf } from "../local_files.ts";
 import { AccessCollector } from "../external_access.ts";
+import { composeNameOf, normalizedName } from "../project_name.ts";
 import type { ComposeInput } from "../types.ts";
 
 /** The Compose files of an application, with the project directory and variables. */
@@ -27,7 +28,7 @@ export interface ProjectFiles {
 
 /** Finds the Compose files, and reads the variable files. */
 export function findProjectFiles(
-  { files, envFiles, environment, home, projectDirectory, cwd }: ComposeInput,
+  { files, envFiles, environment, home, projectDirectory, cwd, contents }: ComposeInput,
 ): ProjectFiles {
   if (projectDirectory && !statOf(projectDirectory)?.isDirectory) {
     throw new UsageError(`--project-directory: there is no directory "${printable(projectDirectory)}"`);
@@ -49,6 +50,7 @@ export function findProjectFiles(
   const reaches = new AccessCollector(directoryOf(chosen), {
     home: environment.HOME || undefined,
     managed: managedDirectories(),
+    contents,
   });
   // If the Compose file was found in a parent directory, also record the Compose file's path in the starting
   // directory as an input of the deployment. Anyone who can delete a file at that path can change which
@@ -114,38 +116,12 @@ export function readVariables(
   return before.withDefaults(variables);
 }
 
-/** Maximum length of an application's name. Leaves room for the service's name, because host names contain both. */
-const MAX_NAME_LENGTH = 40;
-
 /**
- * Validates the name of an application. Collapses each run of underscores and hyphens to one hyphen, because
- * host names cannot contain underscores, and service host names use `--` as the separator after the
- * application's name.
- */
-export function parseApplicationName(text: string): string {
-  const name = text.replace(/[_-]+/g, "-");
-  if (/^[a-z0-9]([a-z0-9-]*[a-z0-9])?$/.test(name) && name.length <= MAX_NAME_LENGTH) return name;
-  throw new Error(
-    `"${
-      printable(text)
-    }" is not a valid application name: up to ${MAX_NAME_LENGTH} of a-z, 0-9 and -, with no - at either end`,
-  );
-}
-
-/**
- * Derives an application name from a directory name. The result is empty if no valid characters remain. For a
- * managed directory, returns the application that owns it, whatever the path.
+ * Returns the name that Compose gives the project in a directory. For a managed directory whose name does not lead to the
+ * application that owns it, returns the name of that application.
  */
 export function nameOfDirectory(directory: string): string {
-  const managed = managedDirectories().find(({ path }) => path === directory);
-  if (managed !== undefined) return managed.application;
-  return normalizedName(normalizedName(basename(directory)).slice(0, MAX_NAME_LENGTH));
-}
-
-/**
- * Converts text to lower case and removes the characters that are invalid in an application name, as Compose
- * does for `name` and directory names.
- */
-export function normalizedName(text: string): string {
-  return text.toLowerCase().replace(/[^a-z0-9_-]/g, "").replace(/[_-]+/g, "-").replace(/^-|-$/g, "");
+  const name = composeNameOf(basename(directory));
+  const owner = managedDirectories().find(({ path }) => path === directory)?.application;
+  return owner === undefined || owner === normalizedName(name) ? name : owner;
 }

@@ -1,4 +1,6 @@
 import { DOCKER_NAMES } from "../../../agent/spec/labels.ts";
+import { MAX_NETWORKS } from "../../../agent/spec/limits.ts";
+import type { ReadService } from "../dependencies.ts";
 import { entriesOf, entryOf, isNull, textOf } from "../value.ts";
 import { definedName } from "./external.ts";
 import { normalizedNetworkName } from "./network_keys.ts";
@@ -21,4 +23,21 @@ export function addDockerNames({ project, section, service }: ServiceDraft, key:
     const own = normalizedNetworkName(name);
     if (own !== name && service.template.networks.includes(own)) labels[DOCKER_NAMES.network + own] = name;
   }
+}
+
+/**
+ * Adds the services of each network `NAME_KEY` to `VARIABLE_KEY` too, which is Docker's name for it, so that other
+ * projects can join it under either name. Returns the added names. Omits those that exceed a limit.
+ */
+export function addDockerNetworks(
+  services: readonly ReadService[],
+  { name, variable }: { name: string; variable: string },
+): string[] {
+  return services.flatMap(({ service: { template: { networks } } }) => {
+    const added = networks.filter((each) => each.startsWith(`${name}_`))
+      .map((each) => variable + each.slice(name.length))
+      .filter((each) => each.length <= 63 && !networks.includes(each)).slice(0, MAX_NETWORKS - networks.length);
+    networks.push(...added);
+    return added;
+  });
 }

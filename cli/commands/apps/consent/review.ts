@@ -12,7 +12,7 @@ import type { Io } from "../../../io.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Paragraph } from "../deployment/question.ts";
 import { existing, isDeployedFrom, linkedBeforeDeployment } from "./earlier.ts";
-import {
+import { CHECKED_OUT,
   type HostMount,
   keyOf,
   type ProjectKey,
@@ -21,11 +21,6 @@ import {
 } from "../../../current_project/stored_consent.ts";
 import { type ConsentContext, Writers } from "./writers.ts";
 
-/**
- * Consent key which records that the user checked the application out to this directory. Like `-p`, a
- * checkout means that the user chose the application's name.
- */
-const CHECKED_OUT = "checkout";
 
 /**
  * Something that a deployment accesses outside its project or application, and whether that needs new

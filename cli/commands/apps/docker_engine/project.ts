@@ -3,7 +3,7 @@
  * no I/O.
  */
 
-import { normalizedName } from "../../../compose/model/project_files.ts";
+import { normalizedName } from "../../../compose/project_name.ts";
 import { serviceNameOf } from "../../../parse/values.ts";
 import type { DockerContainer, DockerImage, DockerNetwork, DockerState, DockerVolume } from "./engine.ts";
 

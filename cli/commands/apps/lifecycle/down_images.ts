@@ -24,9 +24,9 @@ export async function downWithImages(
   options: TargetOptions & { rmi?: "local" | "all" },
   io: Io,
 ): Promise<number> {
-  const { application, userHome } = await readProject({ ...options, services: given }, io);
+  const { application, userHome, kept } = await readProject({ ...options, services: given }, io);
   const services = selectServices(application, given);
-  const { file } = readResolvedFile(composeInput({ ...options, userHome }, io), services);
+  const { file } = readResolvedFile({ ...composeInput({ ...options, userHome }, io), kept }, services);
   const names = Object.entries(file.services)
     .filter(([, { image }]) => options.rmi === "all" || !image).map(([key]) => serviceNameOf(key));
   const images = services.filter(({ name }) => names.includes(name)).map(({ template }) => template.imageRef);

@@ -133,6 +133,7 @@ export function addLifecycleCommands(program: Command, io: Io, finish: Finish): 
       ),
     )
     .addOption(switchOption("-y, --yes", "the same as --force"))
+    .addOption(grantOption("with same-project, remove services that another project may have deployed"))
     .action(async (ids, { yes, ...given }) => {
       const options = { ...given, force: given.force ?? yes };
       const run = options.scope !== undefined

@@ -38,7 +38,7 @@ async function projectServices(options: RemoveOptions, io: Io): Promise<string[]
   if (!project?.services.size) {
     throw new UsageError("remove what? Give a name, or run this in a project directory");
   }
-  await resolveApplication(undefined, { options, io }); // This throws if the Compose files name an application that was not deployed from this directory.
+  await resolveApplication(undefined, { options, io, removes: true }); // This throws if the Compose files name an application that was not deployed from this directory.
   return [...new Set(project.activeServices ?? project.services.values())].map((service) =>
     `${project.name}/${service}`
   );

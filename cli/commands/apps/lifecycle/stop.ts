@@ -53,7 +53,7 @@ export async function down(
   io: Io,
 ): Promise<number> {
   if (given.length > 0 || options.id !== undefined) return await remove(given, options, io);
-  const name = await resolveApplication(undefined, { options, io });
+  const name = await resolveApplication(undefined, { options, io, removes: true });
   const api = connectApi(options, io);
   const { applications } = await api.client(AppService).list({}).catch(
     api.failure(`Cannot remove "${name}"`),

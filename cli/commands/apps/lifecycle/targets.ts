@@ -53,7 +53,7 @@ export async function findTargets(
 ): Promise<Targets> {
   const names = options.id !== undefined && given.length === 0
     ? []
-    : await resolveNames(given, { options, io });
+    : await resolveNames(given, { options, io, removes: verb === "remove" });
   if (options.id !== undefined || names.length === 0) names.unshift(requireId(options.id));
   const api = connectApi(options, io);
   const ids: string[] = [];

@@ -8,9 +8,13 @@ import { requireFilesHere } from "../../../current_project/away_directory.ts";
 import { composeInput } from "../../../current_project/mod.ts";
 import type { DeployOptions } from "../deployment/deployment.ts";
 import { type DockerMountOptions, readWithUserHome } from "../consent/user_home.ts";
+import { withKeptNames, withOfflineNames } from "./kept_names.ts";
 
 /** The options that decide how a project is read. */
-export type ReadOptions = DeployOptions & DockerMountOptions;
+export type ReadOptions = DeployOptions & DockerMountOptions & {
+  /** Whether to read the project as a new application if no agent responds. */
+  isAgentOptional?: true;
+};
 
 /** Reads the Compose files that the options select. */
 export async function readProject(
@@ -20,7 +24,9 @@ export async function readProject(
   const input = composeInput(options, io);
   await requireFilesHere(input, { options, io });
   const services = options.activeServices ?? options.services;
-  return await readWithUserHome({ ...input, services }, { options, io });
+  const named = options.printRequest ? withOfflineNames(input) : await withKeptNames(input, { options, io })
+    .catch((error) => options.isAgentOptional ? input : Promise.reject(error));
+  return await readWithUserHome({ ...named, services }, { options, io });
 }
 
 /**

@@ -12,7 +12,7 @@ import { helperEnvironment, runCommand } from "../../../../runtime/lib/command.t
 import { isBlocked, removeDockerBlock } from "../docker_engine/docker_block.ts";
 import type { DockerContainer, DockerEngine, DockerState, DockerVolume } from "../docker_engine/engine.ts";
 import { isAnonymous, isOfApplication, labelOf, nameOf } from "../docker_engine/project.ts";
-import { normalizedName } from "../../../compose/model/project_files.ts";
+import { normalizedName } from "../../../compose/project_name.ts";
 
 /** What remains of an application's project in this machine's Docker. */
 export interface DockerLeftovers {

@@ -9,6 +9,7 @@ import { SCHEDULED_SERVICES_LEVEL } from "../../../../agent/apps/validation/sche
 import { type Api, connectApi } from "../../../client/mod.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
+import { confirmProject } from "../../../current_project/identity.ts";
 import { statePath } from "../../../current_project/stored_consent.ts";
 import type { Deployment, ProjectSource } from "../deployment/deployment.ts";
 import { NotePrinter } from "../deployment/notes.ts";
@@ -82,6 +83,8 @@ export async function deploymentOf(
   const kind = chooseKind(command);
   project.application.wantsCopies = kind.options.inPlace === false;
   project.application.home = planHome({ ...command, ...kind });
+  const leavesNode = known.folders?.home !== undefined && Boolean(options.mountData?.length);
+  project.application.identity = await confirmProject(project.names, { ...command, verb: "deploy", leavesNode });
   project.application.trustsTokens = options.trustTokens;
   const outdated = outdatedProblem(known.folders);
   if (outdated !== undefined) throw new CommandError(`${action}: ${outdated}`);

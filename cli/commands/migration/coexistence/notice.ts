@@ -10,7 +10,7 @@ import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { serviceVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { findApplication } from "../../../client/names.ts";
-import { normalizedName } from "../../../compose/model/project_files.ts";
+import { normalizedName } from "../../../compose/project_name.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import { formatLines, printable } from "../../../output/mod.ts";

@@ -7,7 +7,7 @@ import { commonDirectory } from "../../../../agent/spec/directories.ts";
 import { SharedFolderSchema } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { isRootOnNode } from "../../../client/on_node.ts";
-import { normalizedName } from "../../../compose/model/project_files.ts";
+import { normalizedName } from "../../../compose/project_name.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import { actionError, CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";

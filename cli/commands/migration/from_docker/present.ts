@@ -11,7 +11,7 @@ import { type Application, AppService } from "../../../../proto/gen/hypercore/v1
 import { type Volume, VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { Api } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
-import { normalizedName } from "../../../compose/model/project_files.ts";
+import { normalizedName } from "../../../compose/project_name.ts";
 import { actionError } from "../../../exit.ts";
 import { isIncomplete } from "../../apps/mounts/copy_record.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";

@@ -19,6 +19,7 @@ import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { apiError, connectApi } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
+import { confirmProject, lookUp } from "../../../current_project/identity.ts";
 import { isRootOnNode } from "../../../client/on_node.ts";
 import { actionError, CommandError, exitCode, UsageError } from "../../../exit.ts";
 import { untilInterrupted } from "../../../interrupt.ts";
@@ -84,6 +85,10 @@ export async function toDocker(
   if (!isRootOnNode({ options, io: terminal })) {
     throw new UsageError(`${action}: run this as root on a node, without --api, --context and --token`);
   }
+  const known = await lookUp(name, { options, io: terminal });
+  // An application with a home node has its own check of the place.
+  const leavesNode = known.hasHome;
+  await confirmProject(project.names, { known, verb: "remove", leavesNode, options, io: terminal });
   await using journal = new CommandJournal({
     project,
     options,

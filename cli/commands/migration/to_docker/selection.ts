@@ -10,7 +10,7 @@ import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { isOfService } from "../../../../runtime/volumes/generated_names.ts";
 import { findApplication } from "../../../client/names.ts";
 import { defaultFiles } from "../../../compose/model/default_files.ts";
-import { normalizedName } from "../../../compose/model/project_files.ts";
+import { normalizedName } from "../../../compose/project_name.ts";
 import type { ProjectOptions } from "../../../options/mod.ts";
 import { serviceNameOf } from "../../../parse/values.ts";
 import { composeInput } from "../../../current_project/mod.ts";

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/project.proto.
  */
 export const file_hypercore_v1_project: GenFile = /*@__PURE__*/
-  fileDesc("ChpoeXBlcmNvcmUvdjEvcHJvamVjdC5wcm90bxIMaHlwZXJjb3JlLnYxIvwBCgdQcm9qZWN0Eg4KBmZvbGRlchgBIAEoCRIoCgVmaWxlcxgCIAMoCzIZLmh5cGVyY29yZS52MS5Qcm9qZWN0RmlsZRIRCglhcmd1bWVudHMYAyADKAkSDwoHbWlzc2luZxgEIAMoCRIUCgxkYXRhX2ZvbGRlcnMYBSADKAkSRQoRaXNfbWlzc2luZ19pbnNpZGUYBiADKAsyKi5oeXBlcmNvcmUudjEuUHJvamVjdC5Jc01pc3NpbmdJbnNpZGVFbnRyeRo2ChRJc01pc3NpbmdJbnNpZGVFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAg6AjgBIqMBCgtQcm9qZWN0RmlsZRIMCgRwYXRoGAEgASgJEhEKBGRhdGEYAiABKAxIAIgBARIUCgxpc19kaXJlY3RvcnkYAyABKAgSDAoEbW9kZRgEIAEoDRIQCgN1aWQYBSABKA1IAYgBARILCgNnaWQYBiABKA0SDwoHc2VydmljZRgHIAEoCRIOCgZ0YXJnZXQYCCABKAlCBwoFX2RhdGFCBgoEX3VpZCJhCgtQcm9qZWN0SG9tZRIMCgRub2RlGAEgASgJEg8KB25vZGVfaWQYAiABKAkSDgoGZm9sZGVyGAMgASgJEg8KB2ZpbGVfaWQYBCABKAkSEgoKcmVhZF9wYXRocxgFIAMoCSI9ChFHZXRQcm9qZWN0UmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRITCgtob21lX2ZvbGRlchgKIAEoCSJdChJHZXRQcm9qZWN0UmVzcG9uc2USJgoHcHJvamVjdBgBIAEoCzIVLmh5cGVyY29yZS52MS5Qcm9qZWN0EhAKCHJldmlzaW9uGAIgASgEEg0KBWNhdXNlGAMgASgJYgZwcm90bzM");
+  fileDesc("ChpoeXBlcmNvcmUvdjEvcHJvamVjdC5wcm90bxIMaHlwZXJjb3JlLnYxIvwBCgdQcm9qZWN0Eg4KBmZvbGRlchgBIAEoCRIoCgVmaWxlcxgCIAMoCzIZLmh5cGVyY29yZS52MS5Qcm9qZWN0RmlsZRIRCglhcmd1bWVudHMYAyADKAkSDwoHbWlzc2luZxgEIAMoCRIUCgxkYXRhX2ZvbGRlcnMYBSADKAkSRQoRaXNfbWlzc2luZ19pbnNpZGUYBiADKAsyKi5oeXBlcmNvcmUudjEuUHJvamVjdC5Jc01pc3NpbmdJbnNpZGVFbnRyeRo2ChRJc01pc3NpbmdJbnNpZGVFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAg6AjgBIqMBCgtQcm9qZWN0RmlsZRIMCgRwYXRoGAEgASgJEhEKBGRhdGEYAiABKAxIAIgBARIUCgxpc19kaXJlY3RvcnkYAyABKAgSDAoEbW9kZRgEIAEoDRIQCgN1aWQYBSABKA1IAYgBARILCgNnaWQYBiABKA0SDwoHc2VydmljZRgHIAEoCRIOCgZ0YXJnZXQYCCABKAlCBwoFX2RhdGFCBgoEX3VpZCJhCgtQcm9qZWN0SG9tZRIMCgRub2RlGAEgASgJEg8KB25vZGVfaWQYAiABKAkSDgoGZm9sZGVyGAMgASgJEg8KB2ZpbGVfaWQYBCABKAkSEgoKcmVhZF9wYXRocxgFIAMoCSI9ChFHZXRQcm9qZWN0UmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRITCgtob21lX2ZvbGRlchgKIAEoCSJdChJHZXRQcm9qZWN0UmVzcG9uc2USJgoHcHJvamVjdBgBIAEoCzIVLmh5cGVyY29yZS52MS5Qcm9qZWN0EhAKCHJldmlzaW9uGAIgASgEEg0KBWNhdXNlGAMgASgJIlwKD1Byb2plY3RJZGVudGl0eRIMCgRuYW1lGAEgASgJEhAKCHZhcmlhYmxlGAIgASgJEikKBXBsYWNlGAMgASgLMhouaHlwZXJjb3JlLnYxLlByb2plY3RQbGFjZSJDCgxQcm9qZWN0UGxhY2USDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEhQKDGRpcmVjdG9yeV9pZBgDIAEoCSJLCgxQcm9qZWN0RmFjdHMSEAoIaGFzX2RhdGEYASABKAgSEQoJaXNfc2NvcGVkGAIgASgIEhYKDmRpcmVjdG9yeV9uYW1lGAMgASgJYgZwcm90bzM");
 
 /**
  * The files from which a client has created an application. Nodes only store these files; see
@@ -234,4 +234,107 @@ export type GetProjectResponse = Message<"hypercore.v1.GetProjectResponse"> & {
  */
 export const GetProjectResponseSchema: GenMessage<GetProjectResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_project, 4);
+
+/**
+ * The Compose project that has deployed an application. `up` and `down` ask before they treat another project as this
+ * one. Clients choose all values.
+ *
+ * @generated from message hypercore.v1.ProjectIdentity
+ */
+export type ProjectIdentity = Message<"hypercore.v1.ProjectIdentity"> & {
+  /**
+   * The project's name in Compose, which can be longer than the application's, and can have underscores. Empty if
+   * unknown.
+   *
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * The value of COMPOSE_PROJECT_NAME in the project's files. The first deployment chooses it.
+   *
+   * @generated from field: string variable = 2;
+   */
+  variable: string;
+
+  /**
+   * Where root has last deployed the project. Absent if only other clients have.
+   *
+   * @generated from field: hypercore.v1.ProjectPlace place = 3;
+   */
+  place?: ProjectPlace | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.ProjectIdentity.
+ * Use `create(ProjectIdentitySchema)` to create a new message.
+ */
+export const ProjectIdentitySchema: GenMessage<ProjectIdentity> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_project, 5);
+
+/**
+ * @generated from message hypercore.v1.ProjectPlace
+ */
+export type ProjectPlace = Message<"hypercore.v1.ProjectPlace"> & {
+  /**
+   * Name and id of the node.
+   *
+   * @generated from field: string node = 1;
+   */
+  node: string;
+
+  /**
+   * @generated from field: string node_id = 2;
+   */
+  nodeId: string;
+
+  /**
+   * Identifies the project's directory until the machine reboots. Empty if unknown.
+   *
+   * @generated from field: string directory_id = 3;
+   */
+  directoryId: string;
+};
+
+/**
+ * Describes the message hypercore.v1.ProjectPlace.
+ * Use `create(ProjectPlaceSchema)` to create a new message.
+ */
+export const ProjectPlaceSchema: GenMessage<ProjectPlace> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_project, 6);
+
+/**
+ * What a client needs to know before it reads the Compose files of an application.
+ *
+ * @generated from message hypercore.v1.ProjectFacts
+ */
+export type ProjectFacts = Message<"hypercore.v1.ProjectFacts"> & {
+  /**
+   * Whether the application has volumes, backups or bind mounts, even if it was removed.
+   *
+   * @generated from field: bool has_data = 1;
+   */
+  hasData: boolean;
+
+  /**
+   * Whether the caller's token has a scope.
+   *
+   * @generated from field: bool is_scoped = 2;
+   */
+  isScoped: boolean;
+
+  /**
+   * Name of the directory from which the application was last deployed. Set only if ProjectIdentity has no name.
+   *
+   * @generated from field: string directory_name = 3;
+   */
+  directoryName: string;
+};
+
+/**
+ * Describes the message hypercore.v1.ProjectFacts.
+ * Use `create(ProjectFactsSchema)` to create a new message.
+ */
+export const ProjectFactsSchema: GenMessage<ProjectFacts> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_project, 7);
 
