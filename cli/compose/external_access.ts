@@ -48,7 +48,11 @@ export class AccessCollector {
   /** `directory` is the absolute path of the project directory, and `home` is the user's home directory. */
   constructor(
     directory: string,
-    { home, managed, contents }: { home?: string; managed: readonly ManagedDirectorySpec[]; contents?: Map<string, ReadFile> },
+    { home, managed, contents }: {
+      home?: string;
+      managed: readonly ManagedDirectorySpec[];
+      contents?: Map<string, ReadFile>;
+    },
   ) {
     this.#contents = contents ?? new Map();
     this.managed = managed;
@@ -135,7 +139,9 @@ export class AccessCollector {
     if (!this.readFiles.has(path)) {
       const source = this.sourcePaths.get(path)!;
       using file = this.#contents.has(source.realPath) ? undefined : openPath(source);
-      const content = file ? { data: file.read(maxBytes), stat: file.stat } : this.#contents.get(source.realPath)!;
+      const content = file
+        ? { data: file.read(maxBytes), stat: file.stat }
+        : this.#contents.get(source.realPath)!;
       if (source.isStream || !content.stat.isFile) this.#contents.set(source.realPath, content);
       this.readFiles.set(path, content);
     }

@@ -309,7 +309,7 @@ Deno.test("files, name and profiles can come from variables", async () => {
   const own = await readFiles({ "compose.yaml": `name: my_app\n${text}` });
   assert.deepEqual(
     [own.application.name, own.application.services[0].template.imageRef],
-    ["my-app", "my-app"],
+    ["my-app", "my_app"],
   );
 });
 

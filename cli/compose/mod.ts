@@ -22,8 +22,9 @@ import { closeLabeledUrls } from "./service/routes/proxy_labels.ts";
 import { completeRoutes } from "./service/routes/service_routes.ts";
 import { readService } from "./service/mod.ts";
 import { linkNetworks } from "./service/namespace_keys.ts";
-import { addDockerNetworks } from "./service/docker_names.ts";
+import { addDockerNetworks, dockerNetwork } from "./service/docker_names.ts";
 import { pinReaders } from "./service/pinned_directories.ts";
+import { closeInternalPorts } from "./service/internal_ports.ts";
 import { settlePorts } from "./service/ports.ts";
 import type { Project } from "./service_draft.ts";
 import { addServiceAccesses } from "./service_access.ts";
@@ -39,7 +40,19 @@ import { parseImageName } from "../../runtime/image/reference.ts";
  * column and key at the first error.
  */
 export function readApplication(input: ComposeInput): ComposeApplication {
-  const { model, name, composeName, variable, isNamedByFiles, isNamedByUser, variables, notes, reaches, files, folder } = readModel(
+  const {
+    model,
+    name,
+    composeName,
+    variable,
+    isNamedByFiles,
+    isNamedByUser,
+    variables,
+    notes,
+    reaches,
+    files,
+    folder,
+  } = readModel(
     input,
   );
   const contents = new Contents(name);
@@ -57,6 +70,7 @@ export function readApplication(input: ComposeInput): ComposeApplication {
     notes,
     contents,
     localMounts: [],
+    internalNetworks: { own: new Set(), ofOthers: input.kept?.internalNetworks ?? [] },
   };
   const services: ReadService[] = [];
   const builds: ImageBuild[] = [];
@@ -85,6 +99,7 @@ export function readApplication(input: ComposeInput): ComposeApplication {
   pinReaders(services.map(({ service }) => service));
   const inactive = [...entriesOf(entryOf(model, "services"))].filter(([key]) => !new Map(active).has(key));
   closeLabeledUrls(services, notes);
+  closeInternalPorts(services, notes);
   completeRoutes(services, notes);
   settlePorts(services, notes);
   noteDefaults(services, project);
@@ -113,6 +128,9 @@ export function readApplication(input: ComposeInput): ComposeApplication {
     }),
     names: { name, composeName, isNamedByUser, folder: reaches.folder },
     kept: input.kept,
+    internalNetworks: [...project.internalNetworks.own].flatMap((
+      each,
+    ) => [each, dockerNetwork(each, { name, variable })]),
     inactiveServices: inactive.map(([key]) => serviceNameOf(key)),
     orphans: orphanSetting(variables),
     notes: notes.all,

@@ -6,10 +6,7 @@
 import { UsageError } from "../exit.ts";
 import { serviceNameOf } from "../parse/values.ts";
 import { ModelReader } from "./model/mod.ts";
-import {
-  findProjectFiles,
-  nameOfDirectory,
-} from "./model/project_files.ts";
+import { findProjectFiles, nameOfDirectory } from "./model/project_files.ts";
 import type { Variables } from "./model/variables.ts";
 import { Notes } from "./notes.ts";
 import { composeNameOf, normalizedName, parseProjectName } from "./project_name.ts";
@@ -52,6 +49,11 @@ export function readOutline(input: ComposeInput): ProjectOutline {
     activeServices: sections.filter(([, section]) => isActive(section, activeProfiles(input, variables))).map(
       ([key]) => serviceNameOf(key),
     ),
+    sharesNetworks: [
+      ...entriesOf(entryOf(model, "networks")).values(),
+      ...sections.map(([, section]) => section),
+    ]
+      .some((each) => ["name", "external", "network_mode"].some((key) => entryOf(each, key) !== undefined)),
     orphans: orphanSetting(variables),
     folder: reaches.folder,
     namingDirectory: isNamedByFiles ? reaches.folder : undefined,

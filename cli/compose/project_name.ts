@@ -32,7 +32,9 @@ export function formerName(text: string): string | undefined {
 export function parseProjectName(text: string): string {
   if (/^[a-z0-9]([a-z0-9_-]*[a-z0-9])?$/.test(text)) return text;
   throw new Error(
-    `"${printable(text)}" is not a valid application name: use a-z, 0-9, - and _, with a letter or digit at each end`,
+    `"${
+      printable(text)
+    }" is not a valid application name: use a-z, 0-9, - and _, with a letter or digit at each end`,
   );
 }
 

@@ -3,7 +3,9 @@ import { formerName, normalizedName } from "./project_name.ts";
 import { readFiles } from "./testing.ts";
 
 Deno.test("names that differ after 40 characters stay different", () => {
-  const [first, second] = ["101", "102"].map((number) => `shop-preview-feature-checkout-redesign-pr-${number}`);
+  const [first, second] = ["101", "102"].map((number) =>
+    `shop-preview-feature-checkout-redesign-pr-${number}`
+  );
   assert.match(normalizedName(first), /^shop-preview-feature-checkout-r-[0-9a-f]{8}$/);
   assert.notEqual(normalizedName(first), normalizedName(second));
   assert.equal(formerName(first), "shop-preview-feature-checkout-redesign-p");
@@ -15,7 +17,10 @@ Deno.test("names that differ after 40 characters stay different", () => {
 Deno.test("inside its files, a project has Compose's name, or the value that it has kept", async () => {
   const compose = "name: My_Wiki\nservices: {db: {image: db, environment: ['OF=${COMPOSE_PROJECT_NAME}']}}";
   const read = async (kept?: { name: string; variable: string; isScoped?: boolean }) => {
-    const { application: { name, services }, reaches } = await readFiles({ "compose.yaml": compose }, { kept });
+    const { application: { name, services }, reaches } = await readFiles(
+      { "compose.yaml": compose },
+      { kept },
+    );
     assert.deepEqual(reaches, []);
     return [name, ...services[0].template.env, ...services[0].template.networks].join(" ");
   };

@@ -17,9 +17,13 @@ import { sha256Hex } from "../../runtime/lib/digests.ts";
  */
 export function addServiceAccesses(
   services: readonly ReadService[],
-  { name, isNamedByFiles, reaches, inDocker }: { name: string; isNamedByFiles: boolean; reaches: AccessCollector;
+  { name, isNamedByFiles, reaches, inDocker }: {
+    name: string;
+    isNamedByFiles: boolean;
+    reaches: AccessCollector;
     /** The names that Docker would give the application's own networks. */
-    inDocker: readonly string[] },
+    inDocker: readonly string[];
+  },
 ): ExternalAccess[] {
   const own = new Map<string, ExternalAccess>([["", { kind: "application", name, usedBy: ["name"] }]]);
   for (const { key, service } of services) {
@@ -27,7 +31,7 @@ export function addServiceAccesses(
     for (const [kind, each] of usesOf(service.template)) {
       if (kind === "folder" && reaches.isInProject(each.replace(/:r[ow]$/, ""))) continue;
       const hasPrefix = each.startsWith(`${name}_`) || (kind === "volume" && each.startsWith(`${name}.`)) ||
- (kind === "network" && inDocker.includes(each));
+        (kind === "network" && inDocker.includes(each));
       const isOwn = hasPrefix &&
         (kind === "volume" || kind === "network" || (kind === "secret" && !isNamedByFiles));
       if (!isOwn) reaches.add(kind, each, user);

@@ -19,6 +19,8 @@ export interface Project {
   notes: Notes;
   contents: Contents;
   localMounts: LocalMount[];
+  /** The internal networks: those that this project's services use and it defines, and those of other projects. */
+  internalNetworks: { own: Set<string>; ofOthers: readonly string[] };
 }
 
 /** Partially built service, filled in while its section of the Compose file is read. */

@@ -43,6 +43,8 @@ export interface ComposeInput {
     variable: string;
     /** Whether the user's token has a scope. */
     isScoped?: boolean;
+    /** The networks that other projects define as internal. */
+    internalNetworks?: readonly string[];
   };
 }
 
@@ -72,6 +74,8 @@ export interface ManagedDirectorySpec {
 export interface ComposeApplication extends Pick<ComposeInput, "kept"> {
   application: Application;
   names: NamedProject;
+  /** The networks that the project defines as internal, by all their names. */
+  internalNetworks: readonly string[];
   /** Names of the services whose profiles are not active. */
   inactiveServices: readonly string[];
   /**
@@ -208,6 +212,8 @@ export interface BuildInput {
 
 /** The application and service names of a Compose project. */
 export interface ProjectOutline extends NamedProject {
+  /** Whether the project may use networks of other projects. */
+  sharesNetworks?: boolean;
   /**
    * Maps each name that a user may give for a service (cluster name, Compose key or `container_name`) to the
    * service's name in the cluster.

@@ -23,7 +23,8 @@ import { CHECKED_OUT, readConsent } from "./stored_consent.ts";
 /** The value of `--grant` that confirms that a project is the one which has deployed its application. */
 export const SAME_PROJECT = "same-project";
 
-interface Command {
+/** The options and streams of a command that reads a project. */
+export interface ProjectCommand {
   options: ClientOptions & ConsentOptions & { fromDocker?: boolean; dryRun?: true };
   io: Io;
 }
@@ -34,11 +35,13 @@ interface Command {
  */
 export async function lookUp(
   application: string,
-  { options, io }: Command,
+  { options, io }: ProjectCommand,
 ): Promise<Pick<GetFoldersResponse, "isDeployed"> & Partial<GetFoldersResponse>> {
   const api = connectApi(options, io);
   return await api.client(AppService).getFolders({ application }).catch(async (error) => {
-    if (ConnectError.from(error).code !== Code.PermissionDenied) api.failure(`Cannot find "${application}"`)(error);
+    if (ConnectError.from(error).code !== Code.PermissionDenied) {
+      api.failure(`Cannot find "${application}"`)(error);
+    }
     return { isDeployed: await findApplication(api, application).catch(() => undefined) !== undefined };
   });
 }
@@ -46,7 +49,7 @@ export async function lookUp(
 type Known = Awaited<ReturnType<typeof lookUp>>;
 
 /** Returns a project's application. That has the name which release 0.6.0 chose, if it still exists under that name. */
-export async function applicationOf(composeName: string, command: Command): Promise<string> {
+export async function applicationOf(composeName: string, command: ProjectCommand): Promise<string> {
   const [name, former] = [normalizedName(composeName), formerName(composeName)];
   if (former === undefined || isTaken(await lookUp(name, command))) return name;
   const known = await lookUp(former, command);
@@ -55,7 +58,11 @@ export async function applicationOf(composeName: string, command: Command): Prom
 }
 
 /** Returns the value of COMPOSE_PROJECT_NAME. An application keeps its first value, which may name its data. */
-export function variableOf({ name, composeName }: NamedProject, known: Known, { options }: Command): string {
+export function variableOf(
+  { name, composeName }: NamedProject,
+  known: Known,
+  { options }: ProjectCommand,
+): string {
   const identity = known.folders?.identity;
   // An agent of 0.6.0 would not store another value.
   if (known.project === undefined) return identity?.variable ?? name;
@@ -75,7 +82,7 @@ export function variableOf({ name, composeName }: NamedProject, known: Known, { 
  */
 export async function confirmProject(
   project: NamedProject,
-  { known, verb, leavesNode, ...command }: Command & {
+  { known, verb, leavesNode, ...command }: ProjectCommand & {
     known: Known;
     verb: "deploy" | "run" | "remove";
     /** Whether the user has already chosen to deploy the application from another node. */
@@ -98,11 +105,14 @@ export async function confirmProject(
     variable,
     place: place ?? stored?.place,
   });
+  const home = known.folders?.home;
+  const isAtHome = home !== undefined && home.nodeId === known.nodeId && home.folder === folder;
+  const mayMove = isCheckout || isAtHome || leavesNode;
   const isUnclaimed = name === formerName(composeName) && isTaken(known) && !stored?.name &&
     (place !== undefined || composeNameOf(known.project.directoryName) !== composeName);
   const doubt = stored?.name && stored.name !== identity.name
     ? `belongs to the project "${stored.name}", and this project is "${composeName}"`
-    : !isCheckout && !leavesNode && place && stored?.place && isElsewhere(stored.place, place)
+    : !mayMove && place && stored?.place && isElsewhere(stored.place, place)
     ? `was deployed by root on ${stored.place.node}, and this node is ${place.node}`
     : isUnclaimed && `has a shortened name, which other projects than "${composeName}" can have too`;
   if (doubt && !options.grant?.includes(SAME_PROJECT)) {
@@ -110,7 +120,8 @@ export async function confirmProject(
     await confirmDespiteYes(formatLines([`! the application "${name}" ${doubt}`]), {
       action: `Cannot ${verb} "${name}"`,
       reason: "the application and its data may belong to another project",
-      advice: `if it is this project's, confirm in a terminal or add ${commandLine`--grant ${SAME_PROJECT}`}; if not, ${otherwise}`,
+      advice:
+        `if it is this project's, confirm in a terminal or add ${commandLine`--grant ${SAME_PROJECT}`}; if not, ${otherwise}`,
       isDryRun: options.dryRun,
       io,
     });
@@ -120,17 +131,21 @@ export async function confirmProject(
 
 /** Whether an application is deployed, or has left data. */
 function isTaken({ isDeployed, project, folders }: Known): boolean {
-  return isDeployed || (project?.hasData ?? Boolean(folders?.claims?.volumes.length || folders?.rootMounts.length));
+  return isDeployed ||
+    (project?.hasData ?? Boolean(folders?.claims?.volumes.length || folders?.rootMounts.length));
 }
 
 function placeOf(folder: string, { node = "", nodeId = "" }: Known) {
   const fileId = fileIdOf(folder);
   // Machines that are clones of one image have the same file ids.
-  const directoryId = fileId && `${Deno.readTextFileSync("/proc/sys/kernel/random/boot_id").trim()}/${fileId}`;
+  const directoryId = fileId &&
+    `${Deno.readTextFileSync("/proc/sys/kernel/random/boot_id").trim()}/${fileId}`;
   return { node, nodeId, directoryId };
 }
 
 /** Whether two places share nothing. A node can be renamed or installed again, and one machine can run several nodes. */
 function isElsewhere(stored: ReturnType<typeof placeOf>, here: ReturnType<typeof placeOf>): boolean {
-  return (["node", "nodeId", "directoryId"] as const).every((key) => here[key] === "" || here[key] !== stored[key]);
+  return (["node", "nodeId", "directoryId"] as const).every((key) =>
+    here[key] === "" || here[key] !== stored[key]
+  );
 }

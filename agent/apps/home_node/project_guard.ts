@@ -101,7 +101,7 @@ export class ProjectGuard {
     },
   ): AppFolders {
     const { home: from, trustsTokens, wantsCopies } = application;
-    const identity = identityAfter(application, { before: folders.identity, action });
+    const identity = identityAfter(application, { before: folders.identity, services, action });
     if (!isRoot(client)) return { ...folders, wantsCopies, identity };
     const { nodeId, nodeName } = this.#options;
     const rootMounts = nodeMounts(services, { folders, isChosen });

@@ -29,7 +29,12 @@ import {
   StopAppRequestSchema,
   UpdateImageRequestSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { ProjectFileSchema, ProjectIdentitySchema, ProjectPlaceSchema, ProjectSchema } from "../../../proto/gen/hypercore/v1/project_pb.ts";
+import {
+  ProjectFileSchema,
+  ProjectIdentitySchema,
+  ProjectPlaceSchema,
+  ProjectSchema,
+} from "../../../proto/gen/hypercore/v1/project_pb.ts";
 import { SPAWN_FIELDS } from "../../calls/spawn_scope.ts";
 import { changes, type ClientApi, clientApi, OWN_DATA, READ } from "../../rpc/access.ts";
 import { all, ownApplication, ownWorkload, rules } from "../../rpc/scope.ts";
@@ -123,7 +128,7 @@ export function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       }),
       rules(ProjectFileSchema, all("free", "path data isDirectory mode uid gid service target")),
       rules(ServiceScheduleSchema, { ...all("free", "cron timeZone"), isHeld: "refused" }),
-      rules(ProjectIdentitySchema, { place: "nested", ...all("free", "name variable") }),
+      rules(ProjectIdentitySchema, { place: "nested", ...all("free", "name variable internalNetworks") }),
       rules(ProjectPlaceSchema, all("free", "node nodeId directoryId")),
       rules(DependencySchema, all("free", "service condition restart optional")),
       rules(ContentSchema, all("free", "digest data")),

@@ -19,11 +19,18 @@ type ConfigOptions =
 
 /** Runs `hypercore config [SERVICE…]`. Checks the Compose files, and prints them as one, or a list of names. Needs no agent. */
 export async function config(given: readonly string[], options: ConfigOptions, io: Io): Promise<number> {
-  const { application, notes, userHome, kept } = await readProject({ ...options, services: given, isAgentOptional: true }, io);
+  const { application, notes, userHome, kept } = await readProject({
+    ...options,
+    services: given,
+    isAgentOptional: true,
+  }, io);
   const named = selectServices(application, given).map(({ name }) => name);
   const services = selectServices(application, withDependencies(application.services, named));
   if (options.quiet) return exitCode.ok;
-  const { file, profiles } = readResolvedFile({ ...composeInput({ ...options, userHome }, io), kept }, services);
+  const { file, profiles } = readResolvedFile(
+    { ...composeInput({ ...options, userHome }, io), kept },
+    services,
+  );
   const list = LISTS.find((each) => options[each]);
   if (list !== undefined) {
     const images = services.map(({ template }) => template.imageRef);

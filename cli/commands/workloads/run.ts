@@ -57,7 +57,9 @@ export async function run(
         flags: (await import("../apps/job_flags.ts")).asInCompose(
           request,
           await (await import("../apps/project/kept_names.ts")).withKeptNames(
-            composeInput({ ...options, envFile: options.project?.envFile }, io), { options: { ...options, backup: undefined }, io }),
+            composeInput({ ...options, envFile: options.project?.envFile }, io),
+            { options, io },
+          ),
         ),
         options,
         api,

@@ -34,10 +34,20 @@ export function addDockerNetworks(
   { name, variable }: { name: string; variable: string },
 ): string[] {
   return services.flatMap(({ service: { template: { networks } } }) => {
-    const added = networks.filter((each) => each.startsWith(`${name}_`))
-      .map((each) => variable + each.slice(name.length))
-      .filter((each) => each.length <= 63 && !networks.includes(each)).slice(0, MAX_NETWORKS - networks.length);
+    const added = networks.map((each) => dockerNetwork(each, { name, variable }))
+      .filter((each) => each.length <= 63 && !networks.includes(each)).slice(
+        0,
+        MAX_NETWORKS - networks.length,
+      );
     networks.push(...added);
     return added;
   });
+}
+
+/** Returns Docker's name for a network of the application `name`, whose COMPOSE_PROJECT_NAME is `variable`. */
+export function dockerNetwork(
+  network: string,
+  { name, variable }: { name: string; variable: string },
+): string {
+  return network.startsWith(`${name}_`) ? variable + network.slice(name.length) : network;
 }

@@ -113,9 +113,7 @@ export function completeNetworks({ section, project, template, service }: Servic
   if (entryOf(section, "networks") === undefined && entryOf(section, "network_mode") === undefined) {
     template.networks = [networkOf(section, "default", project)];
   }
-  const keys = [...entriesOf(entryOf(section, "networks")).keys()];
-  template.internal = entryOf(section, "network_mode") === undefined && template.networks.length > 0 &&
-    (keys.length > 0 ? keys : ["default"]).every((key) => isInternal(key, project));
+  markInternal({ section, project, template, service });
   for (const other of entriesOf(entryOf(project.model, "services")).values()) {
     for (const link of itemsOf(entryOf(other, "links"))) {
       const [name, alias] = textOf(link).split(":");
@@ -124,6 +122,26 @@ export function completeNetworks({ section, project, template, service }: Servic
   }
   if (key !== service.name) addAliases(template.aliases, [key]);
   template.aliases = template.aliases.filter((alias) => alias !== service.name);
+}
+
+function markInternal({ section, project, template }: ServiceDraft): void {
+  const { own, ofOthers } = project.internalNetworks;
+  const listed = [...entriesOf(entryOf(section, "networks")).keys()];
+  const keys = entryOf(section, "network_mode") !== undefined ? [] : listed.length > 0 ? listed : ["default"];
+  const declared = keys.filter((key) => isInternal(key, project)).map((key) => {
+    const name = networkOf(section, key, project);
+    // An external network is internal for other projects only if its owner says so.
+    if (externalName(entryOf(entryOf(project.model, "networks"), key)!, key) === undefined) own.add(name);
+    return name;
+  });
+  const undeclared = template.networks.filter((name) => !declared.includes(name));
+  template.internal = template.networks.length > 0 && undeclared.every((name) => ofOthers.includes(name));
+  if (template.internal && undeclared.length > 0) {
+    project.notes.action(
+      section,
+      `it cannot reach the internet, because another project defines ${undeclared[0]} as internal`,
+    );
+  }
 }
 
 function isInternal(key: string, { model }: Project): boolean {

@@ -70,7 +70,9 @@ export async function checkout(
   if (home !== undefined) lines.push(...await takeHome(home, checkout), ...lackingPaths(home));
   const kept = home === undefined ? known.folders?.home : undefined;
   const args = [
-    ...[application, known.folders?.identity?.name].includes(nameOfDirectory(folder)) ? [] : ["-p", application],
+    ...[application, known.folders?.identity?.name].includes(nameOfDirectory(folder))
+      ? []
+      : ["-p", application],
     ...stored?.project?.arguments ?? [],
     ...home?.isCovered ? ["up"] : ["up", "--no-build"],
   ];

@@ -12,7 +12,8 @@ import type { Io } from "../../../io.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Paragraph } from "../deployment/question.ts";
 import { existing, isDeployedFrom, linkedBeforeDeployment } from "./earlier.ts";
-import { CHECKED_OUT,
+import {
+  CHECKED_OUT,
   type HostMount,
   keyOf,
   type ProjectKey,
@@ -20,7 +21,6 @@ import { CHECKED_OUT,
   type StoredConsent,
 } from "../../../current_project/stored_consent.ts";
 import { type ConsentContext, Writers } from "./writers.ts";
-
 
 /**
  * Something that a deployment accesses outside its project or application, and whether that needs new

@@ -11,7 +11,7 @@ import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { volumesJson, volumesText } from "../../../output/volume_outcomes.ts";
 import { mayHaveDockerBlock, removeUnneededDockerBlock } from "../docker_engine/docker_block.ts";
-import { ambiguity, resolveApplication } from "../../../current_project/mod.ts";
+import { ambiguity, outlineOfFiles, resolveApplication } from "../../../current_project/mod.ts";
 import { confirmEarlierRemoval } from "./earlier_removal.ts";
 import { type ProjectPart, projectPart } from "./project_part.ts";
 import { isRemoved, renewVolumes, volumesToRenew } from "./renewed_volumes.ts";
@@ -106,10 +106,11 @@ async function removePart(
     });
   }
   if (staying.length > 0) {
+    const project = (await outlineOfFiles(command))?.composeName ?? application;
     const names = staying.map(({ name }) => name).join(", ");
     await io.err(
       formatLines([
-        `note: ${names} stayed deployed, from other profiles or Compose files; "${commandLine`hypercore -p ${application} down`}" removes everything`,
+        `note: ${names} stayed deployed, from other profiles or Compose files; "${commandLine`hypercore -p ${project} down`}" removes everything`,
       ]),
     );
   }

@@ -1,21 +1,31 @@
 import { readOutline } from "../../../compose/outline.ts";
 import { formerName } from "../../../compose/project_name.ts";
 import type { ComposeInput, ProjectOutline } from "../../../compose/types.ts";
-import { applicationOf, lookUp, variableOf } from "../../../current_project/identity.ts";
+import { applicationOf, lookUp, type ProjectCommand, variableOf } from "../../../current_project/identity.ts";
 import { UsageError } from "../../../exit.ts";
-import type { ProjectSource } from "../deployment/deployment.ts";
 
 /**
  * Adds what the cluster knows about the project to `input`. Calls no agent if that cannot matter, or if the files are
  * invalid, which their reader reports.
  */
-export async function withKeptNames(input: ComposeInput, source: ProjectSource): Promise<ComposeInput> {
+export async function withKeptNames(input: ComposeInput, source: ProjectCommand): Promise<ComposeInput> {
   const outline = tryOutline(input) ?? tryOutline({ ...input, home: undefined });
-  if (outline === undefined || !/[_-]/.test(outline.composeName) && !formerName(outline.composeName)) return input;
+  if (outline === undefined) return input;
+  if (!outline.sharesNetworks && !/[_-]/.test(outline.composeName) && outline.name === outline.composeName) {
+    return input;
+  }
   const name = await applicationOf(outline.composeName, source);
   const known = await lookUp(name, source);
   const variable = variableOf({ ...outline, name }, known, source);
-  return { ...input, kept: { name, variable, isScoped: known.project?.isScoped } };
+  return {
+    ...input,
+    kept: {
+      name,
+      variable,
+      isScoped: known.project?.isScoped,
+      internalNetworks: known.project?.internalNetworks,
+    },
+  };
 }
 
 /**
@@ -27,7 +37,9 @@ export function withOfflineNames(input: ComposeInput): ComposeInput {
   if (outline === undefined) return input;
   const { name, composeName } = outline;
   if (formerName(composeName) === undefined) return { ...input, kept: { name, variable: name } };
-  throw new UsageError(`--print-request: the name "${composeName}" is too long; give the application's name with -p`);
+  throw new UsageError(
+    `--print-request: the name "${composeName}" is too long; give the application's name with -p`,
+  );
 }
 
 function tryOutline(input: ComposeInput): ProjectOutline | undefined {

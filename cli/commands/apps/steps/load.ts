@@ -84,7 +84,8 @@ export async function deploymentOf(
   project.application.wantsCopies = kind.options.inPlace === false;
   project.application.home = planHome({ ...command, ...kind });
   const leavesNode = known.folders?.home !== undefined && Boolean(options.mountData?.length);
-  project.application.identity = await confirmProject(project.names, { ...command, verb: "deploy", leavesNode });
+  const identity = await confirmProject(project.names, { ...command, verb: "deploy", leavesNode });
+  project.application.identity = identity && { ...identity, internalNetworks: [...project.internalNetworks] };
   project.application.trustsTokens = options.trustTokens;
   const outdated = outdatedProblem(known.folders);
   if (outdated !== undefined) throw new CommandError(`${action}: ${outdated}`);

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/project.proto.
  */
 export const file_hypercore_v1_project: GenFile = /*@__PURE__*/
-  fileDesc("ChpoeXBlcmNvcmUvdjEvcHJvamVjdC5wcm90bxIMaHlwZXJjb3JlLnYxIvwBCgdQcm9qZWN0Eg4KBmZvbGRlchgBIAEoCRIoCgVmaWxlcxgCIAMoCzIZLmh5cGVyY29yZS52MS5Qcm9qZWN0RmlsZRIRCglhcmd1bWVudHMYAyADKAkSDwoHbWlzc2luZxgEIAMoCRIUCgxkYXRhX2ZvbGRlcnMYBSADKAkSRQoRaXNfbWlzc2luZ19pbnNpZGUYBiADKAsyKi5oeXBlcmNvcmUudjEuUHJvamVjdC5Jc01pc3NpbmdJbnNpZGVFbnRyeRo2ChRJc01pc3NpbmdJbnNpZGVFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAg6AjgBIqMBCgtQcm9qZWN0RmlsZRIMCgRwYXRoGAEgASgJEhEKBGRhdGEYAiABKAxIAIgBARIUCgxpc19kaXJlY3RvcnkYAyABKAgSDAoEbW9kZRgEIAEoDRIQCgN1aWQYBSABKA1IAYgBARILCgNnaWQYBiABKA0SDwoHc2VydmljZRgHIAEoCRIOCgZ0YXJnZXQYCCABKAlCBwoFX2RhdGFCBgoEX3VpZCJhCgtQcm9qZWN0SG9tZRIMCgRub2RlGAEgASgJEg8KB25vZGVfaWQYAiABKAkSDgoGZm9sZGVyGAMgASgJEg8KB2ZpbGVfaWQYBCABKAkSEgoKcmVhZF9wYXRocxgFIAMoCSI9ChFHZXRQcm9qZWN0UmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRITCgtob21lX2ZvbGRlchgKIAEoCSJdChJHZXRQcm9qZWN0UmVzcG9uc2USJgoHcHJvamVjdBgBIAEoCzIVLmh5cGVyY29yZS52MS5Qcm9qZWN0EhAKCHJldmlzaW9uGAIgASgEEg0KBWNhdXNlGAMgASgJIlwKD1Byb2plY3RJZGVudGl0eRIMCgRuYW1lGAEgASgJEhAKCHZhcmlhYmxlGAIgASgJEikKBXBsYWNlGAMgASgLMhouaHlwZXJjb3JlLnYxLlByb2plY3RQbGFjZSJDCgxQcm9qZWN0UGxhY2USDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEhQKDGRpcmVjdG9yeV9pZBgDIAEoCSJLCgxQcm9qZWN0RmFjdHMSEAoIaGFzX2RhdGEYASABKAgSEQoJaXNfc2NvcGVkGAIgASgIEhYKDmRpcmVjdG9yeV9uYW1lGAMgASgJYgZwcm90bzM");
+  fileDesc("ChpoeXBlcmNvcmUvdjEvcHJvamVjdC5wcm90bxIMaHlwZXJjb3JlLnYxIvwBCgdQcm9qZWN0Eg4KBmZvbGRlchgBIAEoCRIoCgVmaWxlcxgCIAMoCzIZLmh5cGVyY29yZS52MS5Qcm9qZWN0RmlsZRIRCglhcmd1bWVudHMYAyADKAkSDwoHbWlzc2luZxgEIAMoCRIUCgxkYXRhX2ZvbGRlcnMYBSADKAkSRQoRaXNfbWlzc2luZ19pbnNpZGUYBiADKAsyKi5oeXBlcmNvcmUudjEuUHJvamVjdC5Jc01pc3NpbmdJbnNpZGVFbnRyeRo2ChRJc01pc3NpbmdJbnNpZGVFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAg6AjgBIqMBCgtQcm9qZWN0RmlsZRIMCgRwYXRoGAEgASgJEhEKBGRhdGEYAiABKAxIAIgBARIUCgxpc19kaXJlY3RvcnkYAyABKAgSDAoEbW9kZRgEIAEoDRIQCgN1aWQYBSABKA1IAYgBARILCgNnaWQYBiABKA0SDwoHc2VydmljZRgHIAEoCRIOCgZ0YXJnZXQYCCABKAlCBwoFX2RhdGFCBgoEX3VpZCJhCgtQcm9qZWN0SG9tZRIMCgRub2RlGAEgASgJEg8KB25vZGVfaWQYAiABKAkSDgoGZm9sZGVyGAMgASgJEg8KB2ZpbGVfaWQYBCABKAkSEgoKcmVhZF9wYXRocxgFIAMoCSI9ChFHZXRQcm9qZWN0UmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRITCgtob21lX2ZvbGRlchgKIAEoCSJdChJHZXRQcm9qZWN0UmVzcG9uc2USJgoHcHJvamVjdBgBIAEoCzIVLmh5cGVyY29yZS52MS5Qcm9qZWN0EhAKCHJldmlzaW9uGAIgASgEEg0KBWNhdXNlGAMgASgJIncKD1Byb2plY3RJZGVudGl0eRIMCgRuYW1lGAEgASgJEhAKCHZhcmlhYmxlGAIgASgJEikKBXBsYWNlGAMgASgLMhouaHlwZXJjb3JlLnYxLlByb2plY3RQbGFjZRIZChFpbnRlcm5hbF9uZXR3b3JrcxgEIAMoCSJDCgxQcm9qZWN0UGxhY2USDAoEbm9kZRgBIAEoCRIPCgdub2RlX2lkGAIgASgJEhQKDGRpcmVjdG9yeV9pZBgDIAEoCSJmCgxQcm9qZWN0RmFjdHMSEAoIaGFzX2RhdGEYASABKAgSEQoJaXNfc2NvcGVkGAIgASgIEhYKDmRpcmVjdG9yeV9uYW1lGAMgASgJEhkKEWludGVybmFsX25ldHdvcmtzGAQgAygJYgZwcm90bzM");
 
 /**
  * The files from which a client has created an application. Nodes only store these files; see
@@ -263,6 +263,13 @@ export type ProjectIdentity = Message<"hypercore.v1.ProjectIdentity"> & {
    * @generated from field: hypercore.v1.ProjectPlace place = 3;
    */
   place?: ProjectPlace | undefined;
+
+  /**
+   * The networks that the project defines as `internal`. The agent stores only those that its services use.
+   *
+   * @generated from field: repeated string internal_networks = 4;
+   */
+  internalNetworks: string[];
 };
 
 /**
@@ -329,6 +336,13 @@ export type ProjectFacts = Message<"hypercore.v1.ProjectFacts"> & {
    * @generated from field: string directory_name = 3;
    */
   directoryName: string;
+
+  /**
+   * The networks that other projects define as `internal`, as far as the caller may use them.
+   *
+   * @generated from field: repeated string internal_networks = 4;
+   */
+  internalNetworks: string[];
 };
 
 /**
