@@ -471,6 +471,7 @@ Deno.test("commands read the files of a project only through openPath", () => {
     "cli/commands/apps/journal/files.ts",
     "cli/commands/migration/from_docker/left_mounts.ts",
     "cli/commands/migration/from_docker/survey.ts",
+    "cli/current_project/identity.ts",
     "cli/current_project/stored_consent.ts",
     "cli/current_project/sudo_user.ts",
   ]);

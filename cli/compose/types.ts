@@ -1,5 +1,4 @@
 import type { Application } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import type { ReadFile } from "./external_access.ts";
 import type { Note } from "../output/notes.ts";
 import type { ResolvedPath } from "../../runtime/trees/resolved_paths.ts";
 
@@ -34,7 +33,7 @@ export interface ComposeInput {
   /** Absolute path of the working directory. */
   cwd: string;
   /** What was read from pipes, by path, so that the files can be read again with this input. */
-  contents?: Map<string, ReadFile>;
+  contents?: Map<string, { data: Uint8Array; stat: Deno.FileInfo }>;
   /** What the cluster has decided for the project. If absent, the application counts as new. */
   kept?: {
     /** Name of the application. */

@@ -12,7 +12,7 @@ import { commandLine } from "../../runtime/lib/wording/command_line.ts";
 import { connectApi } from "../client/mod.ts";
 import { findApplication } from "../client/names.ts";
 import { isRootOnNode } from "../client/on_node.ts";
-import { confirmDespiteYes } from "../commands/apps/deployment/question.ts";
+import { confirmDespiteYes } from "../output/confirmation.ts";
 import { composeNameOf, formerName, normalizedName } from "../compose/project_name.ts";
 import type { NamedProject } from "../compose/types.ts";
 import type { Io } from "../io.ts";

@@ -1,7 +1,4 @@
-import { actionError, UsageError } from "../../../exit.ts";
-import { isConfirmed } from "../../../input.ts";
-import type { Io } from "../../../io.ts";
-import { formatLines, printable } from "../../../output/mod.ts";
+import { formatLines } from "../../../output/mod.ts";
 
 /** One section of the single confirmation prompt that a deployment shows. */
 export interface Paragraph {
@@ -29,28 +26,4 @@ export function textOf(paragraphs: readonly Paragraph[]): string {
   const general = new Set(paragraphs.flatMap(({ general = [] }) => general));
   const markedFirst = [...general].sort((a, b) => Number(b.startsWith("!")) - Number(a.startsWith("!")));
   return paragraphs.map(({ text }) => text).join("") + formatLines(markedFirst);
-}
-
-/**
- * Prints `text` and asks for confirmation, even with `--yes`. A dry run only prints. Throws {@linkcode
- * CommandError} if the user declines, and {@linkcode UsageError} if there is no terminal.
- */
-export async function confirmDespiteYes(
-  text: string,
-  { reason, advice, action, isDryRun, io }: {
-    action: string;
-    io: Io;
-    reason: string;
-    advice: string;
-    isDryRun?: boolean;
-  },
-): Promise<void> {
-  await io.err(text);
-  if (isDryRun) return;
-  if (!io.stdinIsTerminal) {
-    throw new UsageError(printable(`${reason}; ${advice}`, Infinity), { subject: action });
-  }
-  if (!await isConfirmed(`Allow the items marked with ! (${reason})?`, io)) {
-    throw actionError(action, "nothing was changed");
-  }
 }

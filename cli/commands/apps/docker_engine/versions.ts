@@ -7,7 +7,7 @@ import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import type { Api } from "../../../client/mod.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
-import { confirmDespiteYes } from "../deployment/question.ts";
+import { confirmDespiteYes } from "../../../output/confirmation.ts";
 import { DockerEngine } from "./engine.ts";
 import { isOfApplication, labelOf, serviceOf } from "./project.ts";
 

@@ -3,7 +3,7 @@
 import { commandLine } from "../../../../runtime/lib/wording/command_line.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment, Mounting } from "../deployment/deployment.ts";
-import { confirmDespiteYes } from "../deployment/question.ts";
+import { confirmDespiteYes } from "../../../output/confirmation.ts";
 
 /**
  * Asks for confirmation before a deployment reverts an image that `hypercore update` has changed. `--yes`

@@ -14,7 +14,7 @@ import { composeConfig } from "../../apps/docker_engine/network_block.ts";
 import { isOfApplication, labelOf, nameOf } from "../../apps/docker_engine/project.ts";
 import { type FoundDocker, localEngine } from "../from_docker/survey.ts";
 import { variantOf } from "../../apps/docker_engine/versions.ts";
-import { confirmDespiteYes } from "../../apps/deployment/question.ts";
+import { confirmDespiteYes } from "../../../output/confirmation.ts";
 import type { ReturningProject } from "./returning_project.ts";
 import { parseImageName } from "../../../../runtime/image/reference.ts";
 
