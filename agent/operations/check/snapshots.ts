@@ -98,6 +98,8 @@ export class Snapshots {
     ]);
     const describe = this.#describer(volumes);
     const replicas = this.#replicas();
+    const globalVolumes = listed.filter(({ workload }) => workload.sourceRequest?.replica?.isGlobal)
+      .flatMap(({ nodeId, workload }) => describe(workload, { nodeId }).volumes);
     const workloads = listed.flatMap(
       ({ nodeId, isLive, workload: state, predecessor }): WorkloadInfo | [] => {
         const { id, sourceRequest, status } = state;
@@ -143,6 +145,7 @@ export class Snapshots {
       nodes,
       workloads,
       volumes,
+      globalVolumes,
       discarded: registers.flatMap(({ name, holder, givenUpAtMs, discardedAtMs = givenUpAtMs }) =>
         holder === "" && discardedAtMs !== undefined ? { name, discardedAtMs } : []
       ),

@@ -3,6 +3,8 @@ import { create } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { AppBench } from "../../apps/core/testing.ts";
+import { Scene } from "./core/testing.ts";
+import { volumeFindings } from "./core/volume_findings.ts";
 import { Snapshots, type SnapshotsOptions } from "./snapshots.ts";
 
 Deno.test("the volumes of a group share its outcome even if no workload mounts them", () => {
@@ -103,3 +105,34 @@ function workloadsOf(bench: AppBench, listed: ReturnType<AppBench["replicas"]>) 
     portAccess: { list: () => [] },
   })).take().workloads;
 }
+
+Deno.test("check advises deleting only the volumes that no global service uses", () => {
+  const registers = ["logs.0000000a", "old"].map((name) => ({
+    ...new Scene(1).volume(name).register,
+    holder: "n1",
+  }));
+  const mounts = [{ type: "volume" as const, source: "logs.0000000a" }];
+  const sourceRequest = { replica: { service: "agent", isGlobal: true }, mounts };
+  const workload = create(WorkloadStateSchema, { status: "running", sourceRequest });
+  const snapshot = new Snapshots(fake<SnapshotsOptions>({
+    core: { nodes: () => [], list: () => [{ nodeId: "n1", workload }] },
+    enrolled: { everyone: [], isDenied: () => false },
+    apps: {
+      names: new Set(),
+      rollout: () => undefined,
+      revisions: { get: () => undefined },
+      groupOf: () => undefined,
+    },
+    volumeRecords: { homes: { all: () => [], nodes: () => [] }, registers: () => registers },
+    backupRecords: { places: () => [] },
+    imageRecords: { get: () => undefined },
+    secrets: { isOutdatedIn: () => false },
+    folders: { uses: () => [] },
+    offsite: { state: () => undefined },
+    portAccess: { list: () => [] },
+  })).take();
+  const [used, unused] = volumeFindings({ ...snapshot, nodes: new Scene(1).nodes });
+  assert.equal(used.remedy, 'run "hypercore volume backup logs.0000000a"');
+  assert.doesNotMatch(used.text, /no workload/);
+  assert.match(unused.remedy!, /volume remove old/);
+});

@@ -36,6 +36,8 @@ export interface Snapshot {
   workloads: readonly WorkloadInfo[];
   /** Named volumes that exist. */
   volumes: readonly VolumeInfo[];
+  /** The volumes of global services, whose replicas never fail over, and so are not among `workloads`. */
+  globalVolumes?: readonly VolumeInfo[];
   /** Volumes whose data `node lost` has discarded. Absent if there are none. */
   discarded?: readonly Pick<Register, "name" | "discardedAtMs">[];
   /** Status of the offsite backups; absent if no offsite target is set. */

@@ -17,7 +17,7 @@ import { explained, type Finding } from "./finding.ts";
 import { backupTimes, isReplacedData, liveMirrors, nodeName, reachIn, type Snapshot } from "./snapshot.ts";
 import { spareDecision } from "./spare_findings.ts";
 
-/** Returns the findings about the copies of volumes, restored data, and unused volumes without a backup. */
+/** Returns the findings about the copies of volumes, restored data, and volumes without a backup that no failover concerns. */
 export function volumeFindings(snapshot: Snapshot): Finding[] {
   const used = new Set(snapshot.workloads.flatMap(({ volumes }) => volumes));
   const reach = reachIn(snapshot);
@@ -96,16 +96,19 @@ export function volumeFindings(snapshot: Snapshot): Finding[] {
           `once you no longer need its data, delete it with "${commandLine`hypercore volume remove ${subject}`}"`,
       });
     } else if (isAtRisk) {
+      const isGlobal = snapshot.globalVolumes?.includes(volume);
+      const backup = `run "${commandLine`hypercore volume backup ${subject}`}"`;
       found.push({
         status: "warning",
         topic: "volume",
         isForecast: true,
         subject,
-        text: `it has no backup, and would be lost if ${
-          nodeName(snapshot, holder)
-        } died; no workload uses it`,
-        remedy:
-          `run "${commandLine`hypercore volume backup ${subject}`}", or delete the volume and its data with "${commandLine`hypercore volume remove ${subject}`}"`,
+        text: `it has no backup, and would be lost if ${nodeName(snapshot, holder)} died${
+          isGlobal ? "" : "; no workload uses it"
+        }`,
+        remedy: isGlobal
+          ? backup
+          : `${backup}, or delete the volume and its data with "${commandLine`hypercore volume remove ${subject}`}"`,
       });
     }
     return found;
