@@ -25,7 +25,7 @@ export const SAME_PROJECT = "same-project";
 
 /** The options and streams of a command that reads a project. */
 export interface ProjectCommand {
-  options: ClientOptions & ConsentOptions & { fromDocker?: boolean; dryRun?: true };
+  options: ClientOptions & ConsentOptions & { fromDocker?: boolean; dryRun?: true; isAgentOptional?: true };
   io: Io;
 }
 

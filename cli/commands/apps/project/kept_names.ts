@@ -8,12 +8,16 @@ import { UsageError } from "../../../exit.ts";
  * Adds what the cluster knows about the project to `input`. Calls no agent if that cannot matter, or if the files are
  * invalid, which their reader reports.
  */
-export async function withKeptNames(input: ComposeInput, source: ProjectCommand): Promise<ComposeInput> {
+export async function withKeptNames(
+  input: ComposeInput,
+  source: ProjectCommand,
+): Promise<ComposeInput> {
+  // A project that comes from Docker has Docker's names.
+  if (source.options.fromDocker) return input;
   const outline = tryOutline(input) ?? tryOutline({ ...input, home: undefined });
   if (outline === undefined) return input;
-  if (!outline.sharesNetworks && !/[_-]/.test(outline.composeName) && outline.name === outline.composeName) {
-    return input;
-  }
+  const mayDiffer = !source.options.isAgentOptional && (outline.sharesNetworks || outline.name.includes("-"));
+  if (outline.name === outline.composeName && !mayDiffer) return input;
   const name = await applicationOf(outline.composeName, source);
   const known = await lookUp(name, source);
   const variable = variableOf({ ...outline, name }, known, source);
