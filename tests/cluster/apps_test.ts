@@ -338,17 +338,23 @@ Deno.test("an application is deployed, updated and removed through any node", as
     const state = async () => (await first.list({ application: "blog" })).applications[0];
     const images = async () => (await state()).services.map(({ image }) => image);
     for (const { engine } of nodes) engine.images!.add("db:2");
-    assert.equal((await blog(version("db:1", "web:1"))).problem, "");
+    assert.match((await blog(version("db:1", "web:missing"))).problem!, /left running/);
+    const retried = await blog(version("db:1", "web:1"));
+    assert.deepEqual([retried.problem, retried.changes.toSorted()], ["", ["store keep", "web create"]]);
     const { problem } = await blog(version("db:2", "web:missing"));
     assert.match(
       problem!,
-      /The new version of "store" is left running.*The update of "web" is rolled back.*"hypercore rollback blog 1 --yes".*has no backup/,
+      /The new version of "store" is left running.*The update of "web" is rolled back.*"hypercore rollback blog 2 --yes".*has no backup/,
     );
-    assert.deepEqual((await state()).revisions.map(({ status }) => status), ["partly serving", "replaced"]);
+    assert.deepEqual((await state()).revisions.map(({ status }) => status), [
+      "partly serving",
+      "replaced",
+      "failed",
+    ]);
     assert.equal((await follow(second.scale({ application: "blog", replicas: { web: 2 } }))).problem, "");
     assert.deepEqual(await images(), ["db:2", "web:1"]);
     assert.equal(
-      (await follow(first.rollback({ application: "blog", revision: 1n, acceptsLaterData: true }))).problem,
+      (await follow(first.rollback({ application: "blog", revision: 2n, acceptsLaterData: true }))).problem,
       "",
     );
     assert.deepEqual(await images(), ["db:1", "web:1"]);

@@ -124,7 +124,9 @@ export class Drafter {
       { ...options, context: this.#options },
     );
     const { revision } = revised;
-    const changes = changesBetween(current?.bases[0]?.services ?? [], revision.services);
+    const ids = new Set(revision.services.flatMap(({ replicaIds }) => replicaIds));
+    const kept = current?.survivors.filter(({ replicaIds }) => replicaIds.some((id) => ids.has(id)));
+    const changes = changesBetween(current?.bases[0]?.services ?? kept ?? [], revision.services);
     this.#requireNamed(name, { ...options, asked, revision, changes });
     return {
       ...revised,
