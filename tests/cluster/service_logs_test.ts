@@ -161,7 +161,7 @@ Deno.test("the log of a service has the lines of all its containers", async (t) 
     const { out, err, code } = await logs("--requests", "store");
     assert.deepEqual([err, code], ["", 0]);
     assert.deepEqual(out.trimEnd().split("\n").map((line) => line.split(/ {2,}/).join("|")), [
-      "TIME|STATUS|DURATION|WAITED|REPLICA|NODE|REQUEST|ID|CAUSE",
+      "TIME|STATUS|DURATION|WAITED|REPLICA|VIA|REQUEST|ID|CAUSE",
       "1970-01-01T00:00:01.000Z|502|30 ms|2 ms|store/web.1|n2|GET shop.test/?[2J|a|it broke",
       "1970-01-01T00:00:02.000Z|502|30 ms|2 ms|store/web.1|n1|GET shop.test/|b|it broke",
       "1970-01-01T00:00:03.000Z|503|30 ms|2 ms|store/api|n2|GET shop.test/|c|it broke",

@@ -5,6 +5,7 @@ import { runCli } from "../../cli/testing/run_cli.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import type { RecordKey } from "../../agent/cluster/records/core/kinds.ts";
+import { until } from "../support/until.ts";
 import { clientOf, startNodes } from "./nodes.ts";
 
 const server = (image: string, keys = {}) => ({ image, healthcheck: { test: ["CMD", "true"] }, ...keys });
@@ -97,4 +98,33 @@ Deno.test("an update follows one rule for databases, volumes and start-first", a
     );
     assert.deepEqual(beside.get("web:6"), []);
   });
+  await t.step(
+    "after a failed migration, start-first serves on, and no command calls that down",
+    async () => {
+      const release = async (version: number, exitCode: number) => {
+        const image = `web:${version}`;
+        const depends_on = { migrate: { condition: "service_completed_successfully" } };
+        const web = server(image, { ports: ["8080:80"], depends_on, ...UPLOADS, ...START_FIRST });
+        const migrate = { image: `migrate:${version}`, depends_on: ["db"] };
+        engine.digests.set(migrate.image, `sha256:${`${version}`.repeat(64)}`);
+      const file = { services: { db, migrate, web }, volumes: { data: {}, uploads: {} } };
+        await Deno.writeTextFile(`${cwd}/compose.yaml`, JSON.stringify(file));
+        const up = cli("up --yes", exitCode);
+        const job = () =>
+          node.running.cluster.core.replicas("shop").map(({ workload }) => workload)
+            .find(({ status, sourceRequest }) =>
+              status === "running" && sourceRequest?.imageRef === migrate.image
+            );
+        await until("the migration runs", () => job() !== undefined);
+        engine.exit(job()!.id, exitCode);
+        return await up;
+      };
+      await release(7, 0);
+      assert.match(await release(8, 1), /Revision \d+ of "web" still serves/);
+      const details = await cli("apps shop");
+      assert.match(details, /^shop: degraded/);
+      assert.match(details, /shop\/migrate has failed/);
+      assert.doesNotMatch(details, /Critical|is down/);
+    },
+  );
 });

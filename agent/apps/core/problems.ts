@@ -29,6 +29,8 @@ export interface Problem {
   isNodeUnreachable?: boolean;
   /** Set if the reason is that a failed update has left the service stopped. */
   isLeftStopped?: boolean;
+  /** Set for a failed job whose dependents serve all the same, as after a failed migration with `start-first`. */
+  isFailedJob?: boolean;
 }
 
 /** The end of the reason that is stored for a revision whose rollout a later revision has interrupted. */
@@ -83,6 +85,10 @@ export function problemsOf(services: readonly ServiceRelease[], observed: Observ
       const mayServe = instance?.isLive === false && instance.workload.mirrored ||
         instance?.impairment?.status === "unreachable";
       const isNodeUnreachable = instance?.isLive === false && !isLeft;
+      if (instance?.workload.status === "failed" && isOnlyAwaited(name, { services, observed })) {
+        const predicate = `has failed: ${absence}`;
+        return problemOf(name, { status: "degraded", isFailedJob: true, predicate });
+      }
       if (isTotal) {
         const predicate = `${mayServe ? "may be" : "is"} down: ${reason}`;
         return problemOf(name, {
@@ -105,6 +111,18 @@ export function problemsOf(services: readonly ServiceRelease[], observed: Observ
     const predicate = `serves although its health check has never passed${reason}`;
     return problemOf(name, { status: "unhealthy", predicate });
   });
+}
+
+/** Reports whether other services wait for a job's completion before they start, and all of them work now. */
+function isOnlyAwaited(
+  job: string,
+  { services, observed }: { services: readonly ServiceRelease[]; observed: Observed },
+): boolean {
+  const dependents = services.filter(({ service: { dependsOn }, replicaIds }) =>
+    replicaIds.length > 0 &&
+    dependsOn.some(({ service, condition }) => service === job && condition === "completed")
+  );
+  return dependents.length > 0 && dependents.every((each) => unavailableIds(each, observed).length === 0);
 }
 
 /**

@@ -7,7 +7,7 @@ import { isRunning } from "../../cluster/core/instances.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
 import type { AppStore } from "../store/app_store.ts";
 import { lastComplete } from "../core/partial_revision.ts";
-import { isStoppedInPlace, observe, type Observed, problemsOf } from "../core/problems.ts";
+import { isStoppedInPlace, observe, type Observed, problemsOf, unavailableIds } from "../core/problems.ts";
 import { survivorsOf } from "../core/releases.ts";
 import { desiredReplicas } from "../core/situation.ts";
 
@@ -68,6 +68,13 @@ export function keptText(application: string, sources: KeptTextSources): string 
     newIds(release).length > 0 && !kept.some(({ service }) => service.name === release.service.name)
   );
   const others = undone.length > 0 ? `. The update of ${LIST.format(undone.map(nameOf))} is rolled back` : "";
+  const unaffected = (serving?.services ?? []).filter((release) =>
+    undone.some(({ service }) => service.name === release.service.name) && release.replicaIds.length > 0 &&
+    store.revisions.get(application, rollout.revision)?.sideBySide.includes(release.service.name) &&
+    unavailableIds(release, observed).length === 0
+  );
+  const serves = unaffected.map(({ service }) => `. Revision ${number} of "${service.name}" still serves`)
+    .join("");
   const update = store.revisions.list(application).findLast(({ key }) => numberOf(key) > number)?.value ??
     serving!;
   const before = new Date(Number(update.createdAtMs)).toISOString();
@@ -75,7 +82,7 @@ export function keptText(application: string, sources: KeptTextSources): string 
   const restore = hasBackups(application)
     ? `For the data from before the update, run "${commandLine`hypercore backup restore ${application} --at ${before}`}" first`
     : "The application has no backup of the earlier data";
-  return `${sentences}. The old version was not restarted, because the data may have changed${others}. ` +
+  return `${serves}${sentences}. The old version was not restarted, because the data may have changed${others}. ` +
     `Fix the cause and deploy again. Or run "${rollback} --yes" to start the old version on the present data. ${restore}`;
 }
 

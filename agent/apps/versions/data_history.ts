@@ -68,7 +68,9 @@ export class DataHistory {
       const use = this.#useOf(application, { release, services: [release, ...services], databases });
       const later = laterRun(history, use);
       if (later === undefined) return [];
-      const [earlierName, laterName] = imageNames(use, later);
+      // Services that share a build have a name of their own for it.
+      const own = history.find((run) => run.service === use.service && isSameImage(run, later));
+      const [earlierName, laterName] = imageNames(use, own ?? later);
       return `"${use.service}" ${verb} back to ${earlierName} on data that ${laterName} may have changed`;
     });
     if (risks.length === 0 || acceptsLaterData || (isDryRun && !isPreview)) return risks;

@@ -214,6 +214,7 @@ function hasStopped(status: WorkloadState["status"]): boolean {
 
 /** Returns the next due time of a schedule, and the result of its last run. */
 function scheduleText({ nextRunAt, lastRunAt, lastStatus }: ScheduleJson): string {
-  const next = `next run ${nextRunAt?.replace("T", " ").replace(/:00\.000Z$/, " UTC") ?? "never"}`;
-  return lastRunAt === undefined ? next : `${next}, last ${lastStatus ?? "removed"}`;
+  const minute = (time: string) => `${time.slice(0, 16).replace("T", " ")} UTC`;
+  const next = `next run ${nextRunAt === undefined ? "never" : minute(nextRunAt)}`;
+  return lastRunAt === undefined ? next : `${next}, last ${lastStatus ?? "removed"} (${minute(lastRunAt)})`;
 }

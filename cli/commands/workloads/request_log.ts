@@ -8,7 +8,7 @@ const COLUMNS: Record<string, (request: LoggedRequest) => string> = {
   DURATION: ({ durationMs }) => `${durationMs} ms`,
   WAITED: ({ waitedMs }) => `${waitedMs} ms`,
   REPLICA: ({ name }) => name,
-  NODE: ({ node }) => node,
+  VIA: ({ node }) => node,
   REQUEST: ({ method, host, path }) => `${method} ${host}${path}`,
   ID: ({ id }) => id,
   CAUSE: ({ cause }) => cause,

@@ -105,8 +105,8 @@ function ofApplication(application: AppReport): Finding[] {
   return down.length === 0 ? [] : [{ ...line, ...wordingOf(application, down) }];
 }
 
-function isAboutDownService({ service }: Problem, { services }: AppReport): boolean {
-  return services.some(({ name, ready }) => ready === 0 && name === service);
+function isAboutDownService({ service, isFailedJob }: Problem, { services }: AppReport): boolean {
+  return !isFailedJob && services.some(({ name, ready }) => ready === 0 && name === service);
 }
 
 function wordingOf(

@@ -21,6 +21,7 @@ const ACTIVITIES = {
   failover: ["starting", "is failing over to another node", "are failing over to other nodes"],
   starting: ["starting", "is starting", "are starting"],
   stopped: ["stopped", "was stopped on purpose", "were stopped on purpose"],
+  failedJob: ["running", "has failed", "have failed"],
   // A service may have no replicas by design, for example if it only runs jobs.
   scaledToZero: ["running", "is scaled to 0", "are scaled to 0"],
 } as const;
@@ -79,6 +80,7 @@ function servicesOf(application: AppReport, knowledge: AnswerInput): Service[] {
       // A global service has no replicas while no node meets its constraints, which is a problem.
       const problem = problems.find((each) => each.service === name);
       if (replicas === 0 && !problem) return { ...service, activity: "scaledToZero" };
+      if (problem?.isFailedJob) return { ...service, activity: "failedJob" };
       if (problem?.isLeftStopped) return { ...service, activity: "leftStopped" };
       if (stopped >= replicas && !problem) return { ...service, activity: "stopped" };
       const inOutage = knowledge.snapshot.workloads.filter(({ state }) => workloadIds.includes(state.id))
