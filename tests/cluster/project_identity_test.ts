@@ -57,8 +57,12 @@ Deno.test("an application knows its project", async ({ step }) => {
   const requestOf = (name: string) =>
     nodes[0].running.cluster.core.replicas(name).find(({ workload }) => workload.status === "running")!
       .workload.sourceRequest!;
-  const variableOf = async (folder: string, options = {}) =>
-    /OF: (.*)/.exec(await cli(folder, "config", options))?.[1];
+  const variableOf = async (name: string) => {
+    const { workload } = nodes[0].running.cluster.core.replicas(name).find(({ workload }) =>
+      workload.status === "running"
+    )!;
+    return /"OF=([^"]*)"/.exec(JSON.stringify(await nodes[0].engine.spec(workload.id)))?.[1];
+  };
   /** Deploys without an identity, as release 0.6.0 does. */
   const deployOld = async (name: string, folder: string) => {
     const mounts = [{ type: "volume" as const, source: `${name}_data`, target: "/data" }];
@@ -108,13 +112,14 @@ Deno.test("an application knows its project", async ({ step }) => {
       images: ["db"],
     });
     await ok("pr_7", "up", { token });
-    assert.equal(await variableOf("pr_7", { token }), "pr-7");
+    assert.equal(await variableOf("pr-7"), "pr-7");
   });
   await step("an application of 0.6.0 keeps its variable, also after down", async () => {
     await deployOld("my-wiki", "/srv/my_wiki");
     await ok("my_wiki", "down");
     await ok("my_wiki", "up");
-    assert.equal(await variableOf("my_wiki"), "my-wiki");
+    assert.equal(await variableOf("my-wiki"), "my-wiki");
+    assert.match(await cli("my_wiki", "config"), /OF: my-wiki/);
     await ok("build-1", "-p my-wiki up", ci);
     await ok("my_wiki", "up");
   });
