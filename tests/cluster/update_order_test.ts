@@ -107,7 +107,7 @@ Deno.test("an update follows one rule for databases, volumes and start-first", a
         const web = server(image, { ports: ["8080:80"], depends_on, ...UPLOADS, ...START_FIRST });
         const migrate = { image: `migrate:${version}`, depends_on: ["db"] };
         engine.digests.set(migrate.image, `sha256:${`${version}`.repeat(64)}`);
-      const file = { services: { db, migrate, web }, volumes: { data: {}, uploads: {} } };
+        const file = { services: { db, migrate, web }, volumes: { data: {}, uploads: {} } };
         await Deno.writeTextFile(`${cwd}/compose.yaml`, JSON.stringify(file));
         const up = cli("up --yes", exitCode);
         const job = () =>
