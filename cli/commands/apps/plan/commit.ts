@@ -27,8 +27,7 @@ export async function commitOf(directory: string): Promise<Commit | undefined> {
     }).output();
     const [id, subject] = new TextDecoder().decode(stdout).split("\n");
     return success ? create(CommitSchema, { id, subject }) : undefined;
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return undefined;
-    throw error;
+  } catch {
+    return undefined; // Git is missing or may not run, which must not prevent a deploy.
   }
 }
