@@ -90,7 +90,7 @@ const GROUPS: Readonly<Record<string, Groups>> = {
     "Directories:": "prefix unit-dir root",
   },
   "token create": {
-    "Common options:": "role scope ttl allow-overlap json help",
+    "Common options:": "role logs scope ttl allow-overlap json help",
     "Rights of a token with a scope:": "domain port image data",
     "Rules of the scope:": SCOPE_RULES,
   },
