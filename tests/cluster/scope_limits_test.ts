@@ -56,7 +56,7 @@ Deno.test("the limits of a token hold for its whole scope, on every node", async
     assert.match(await cli("token show", acme), /^Limits +1 vCPU, 1(\.0)? GiB$/m);
     const after = JSON.parse(await cli("token update acme --no-data --domain= --json"));
     assert.deepEqual([after.domains, after.managesData, after.limits.cpus], [[], false, 1]);
-    assert.match(await cli("token show"), /^Name +local\nRole +admin$/);
+    assert.match(await cli("token show"), /^Name +local\nRole +admin\nLogs +yes$/);
     assert.match(await cli("audit"), /TokenService\/Update +acme domains=a.example .*"memoryBytes"/);
     await assert.rejects(cli("token update acme --cpus 9", acme), /needs the role "admin"/);
     await assert.rejects(cli("token update acme"), /say what to change/);

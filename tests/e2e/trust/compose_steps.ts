@@ -63,7 +63,8 @@ export const steps: Steps = async (test, trust) => {
     const [file, folder] = [{ name: "compose-guest", services: { web } }, `${n1.dir}/compose-other`];
     const chosen = await deploy(file, { folder, flags: ["-p", "compose-guest", "--dry-run"] });
     assert.match(chosen.out, /^~ web +update/);
-    const { code, err } = await deploy(file, { folder });
+    assert.match((await deploy(file, { folder })).err, /was deployed by root on n2, and this node is n1/);
+    const { code, err } = await deploy(file, { folder, flags: ["--grant", "same-project"] });
     assert.equal(code, 2, err);
     assert.match(err, /^! replaces the application compose-guest /m);
   });
