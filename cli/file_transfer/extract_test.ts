@@ -5,13 +5,9 @@ import { openPath } from "../../runtime/trees/resolved_paths.ts";
 import { writeTar } from "../../tests/support/tar.ts";
 import { extract, type ExtractOptions } from "./extract.ts";
 import { pack } from "./pack.ts";
+import { LIST, ODD_FILES } from "./testing.ts";
 
 const { signal } = new AbortController();
-const ODD_FILES =
-  /* sh */ `mkdir -p closed empty; echo text >closed/file; ln closed/file hard; ln -s /nowhere soft
-mkfifo pipe; : >"ü $(printf '%0120d' 0)"; seq 100000 >large; chmod 4750 large; chmod 555 closed
-touch -h -d @1000000000 ./* closed/file .`;
-const LIST = /* sh */ `find . -printf '%p %M %n %Ts %l\\n' | sort; find . -type f -exec cksum {} + | sort`;
 
 /** A directory with the subdirectory `from`, which a script has filled. */
 function scratch(script: string) {

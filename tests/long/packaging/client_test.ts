@@ -3,15 +3,9 @@ import { execFileSync } from "node:child_process";
 import { fileURLToPath } from "node:url";
 import { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { busyboxImage, ociLayoutTar } from "../../support/images.ts";
+import { AS_ON_A_MAC } from "./imitated_mac.ts";
 
 const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
-/**
- * Imitates a Mac: an ordinary user, no /proc, and only the programs in `$0/bin`. Only the link through which Deno for
- * Linux finds itself remains.
- */
-const AS_ON_A_MAC = /* sh */ `mount -t tmpfs none /proc; mkdir /proc/self
-ln -s "$0/lib/node_modules/Hypercore-client/node_modules/deno/deno" /proc/self/exe
-exec setpriv --reuid=65534 --regid=65534 --clear-groups env PATH="$0/bin" HOME="$0" "$@"`;
 /** Code before the client's own, which ends it at any use of FFI. */
 const WITHOUT_FFI = 'Deno.dlopen = () => { console.trace("FFI"); Deno.exit(99); };\n';
 const COMPOSE = `services:
