@@ -69,7 +69,7 @@ Deno.test("an API beyond loopback is reached by TLS without any set-up", async (
       );
     }
     const listed = await runCli(["token", "list", "--api", address], { env });
-    assert.match(listed.out, /^ann +read( +-){7} +\S+Z +local +-$/m);
+    assert.match(listed.out, /^ann +read( +-){8} +\S+Z +local +-$/m);
     assert.equal((await runCli(["token", "remove", "ann", "--api", address], { env })).out, "ann\n");
     const { code, err } = await runCli(["list", "--api", `https://${address}`], {
       env: { HYPERCORE_TOKEN: token },
