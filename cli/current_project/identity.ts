@@ -42,7 +42,7 @@ export async function lookUp(
     if (ConnectError.from(error).code !== Code.PermissionDenied) {
       api.failure(`Cannot find "${application}"`)(error);
     }
-    return { isDeployed: await findApplication(api, application).catch(() => undefined) !== undefined };
+    return { isDeployed: await findApplication(api, application) !== undefined };
   });
 }
 
