@@ -70,7 +70,8 @@ export async function copiedContent(
     // The source's other files, such as its `.env`, never enter the volume.
     const scratch = (id: string) => `${dir}/sources/${[...sources.keys()].indexOf(id)}`;
     for (const [id, content] of sources) await content.fill(scratch(id), scope.signal);
-    // The files that stay are read as late as possible, because the new data lacks later changes to them.
+    // The new data lacks later changes to the files that stay. This step cannot follow the next, because it also
+    // copies the changes that services make meanwhile in the replaced directories.
     if (!isWhole) await keepOthers(data, scope.signal);
     for (const { subpath, sourceId, sourceSubpath } of copied) {
       const target = await makeDirectoryBelow(data, { subpath, name });
